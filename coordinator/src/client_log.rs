@@ -17,7 +17,8 @@ use parking_lot::Mutex;
 
 /// The most log lines per minute.
 const LINES_MAX: usize = 20;
-/// The longest pause between two lines about one address and one kind of reason.
+/// The limit of the growing pause between two log lines about the same client address and the same kind of
+/// problem.
 const PAUSE_MAX: Duration = Duration::from_secs(24 * 3600);
 /// The most pairs of address and kind of reason that the rate limiter remembers.
 const KEYS_MAX: usize = 4096;
@@ -29,19 +30,21 @@ pub(crate) enum ClientProblem {
     TooLong { bytes: usize, most: usize },
     /// The client speaks HTTP.
     Http,
-    /// The client speaks TLS.
+    /// The client speaks TLS, but this server has no cluster secret, and so no certificate.
     Tls,
     /// The client's TLS handshake has failed, with the cause and the remedy.
     Handshake(String),
     /// The client closed its connection during the TLS handshake, with a possible cause and its remedy.
     HungUp(String),
-    /// The client doesn't use TLS in mode `required`.
+    /// The client doesn't use TLS although the security mode is `required`.
     Plaintext,
-    /// The client hasn't logged in as a registry user.
+    /// The client hasn't logged in as a registry user (a user of the coordinator's tree), as security mode
+    /// `required` demands.
     NoLogin,
     /// The client requests a node outside its user's subtrees.
     Forbidden { user: String },
-    /// The security mode, the cluster secret or the client's user has changed.
+    /// The client's login is no longer valid, because the security mode, the cluster secret or the user's
+    /// record has changed.
     Revoked,
     /// The client connects to a peer port without the cluster secret.
     NoServer,
@@ -67,7 +70,7 @@ pub(crate) enum ClientProblem {
     OtherEnsemble { seen: i64 },
     /// The client's authentication has failed.
     Credentials { scheme: String },
-    /// The client's password or certificate is not a registry user's.
+    /// The client's password or certificate matches no registry user (a user of the coordinator's tree).
     LoginFailed { mechanism: &'static str, user: String },
     /// The client requests an unsupported operation.
     Operation { code: i32 },
@@ -87,7 +90,8 @@ pub(crate) enum ClientProblem {
 const JAVA_RESPONSE_MAX: usize = 0xf_ffff;
 
 impl ClientProblem {
-    /// The reason for a connection whose first bytes are no valid frame length.
+    /// The problem to log for a connection whose first four bytes are no valid frame length: the client
+    /// speaks TLS, HTTP or an unknown protocol.
     pub fn of_first_bytes(begins: [u8; 4]) -> Self {
         const METHODS: [&[u8; 4]; 9] =
             [b"GET ", b"HEAD", b"POST", b"PUT ", b"DELE", b"OPTI", b"PATC", b"CONN", b"PRI "];
@@ -98,7 +102,8 @@ impl ClientProblem {
         }
     }
 
-    /// The reason, if a response of this size may be too long for its client.
+    /// The problem to log if a response of `bytes` exceeds the default `jute.maxbuffer` of Java clients;
+    /// otherwise `None`.
     pub fn of_response(bytes: usize) -> Option<Self> {
         (bytes > JAVA_RESPONSE_MAX).then_some(Self::LongResponse { bytes })
     }
@@ -226,7 +231,8 @@ impl ClientLog {
         Some(self.0.lock().admit((address, discriminant(why)), now)?.total)
     }
 
-    /// Logs a reason, unless the rate limit suppresses it.
+    /// Logs why the client at `peer` is rejected, disconnected or warned about, unless the rate limit
+    /// suppresses the line.
     pub fn report(&self, peer: SocketAddr, why: &ClientProblem) {
         let Some(suppressed) = self.admit(peer.ip().to_canonical(), why, Instant::now()) else { return };
         let suppressed = (suppressed > 0).then_some(suppressed);
@@ -265,7 +271,8 @@ mod tests {
         let lines: Vec<u64> = lines.collect();
         assert_eq!(lines.len(), 11);
         assert_eq!((lines[0], lines[1], lines[2]), (0, 59, 119));
-        // Other reasons and other addresses are limited separately.
+        // The limit applies per address and kind of problem, so another problem or another address is still
+        // logged.
         let now = begin + Duration::from_secs(day);
         assert!(limit.admit(address(1), &ClientProblem::TooLong { bytes: 2, most: 1 }, now).is_some());
         assert!(limit.admit(address(2), &ClientProblem::Http, now).is_some());

@@ -48,7 +48,7 @@ impl std::fmt::Debug for WaitingObserver {
 /// Options of one coordination server. Every field has a default.
 #[derive(Clone, Debug)]
 pub struct CoordinatorOptions {
-    /// The directory of the ledger and the snapshots. It is created if absent.
+    /// The directory of the ledger (this server's Paxos log) and the snapshots. It is created if absent.
     pub data_dir: PathBuf,
     /// Where ZooKeeper clients connect; port 0 takes a free one.
     pub client_listen: SocketAddr,
@@ -59,8 +59,8 @@ pub struct CoordinatorOptions {
     pub bulk_listen: Option<SocketAddr>,
     /// The name by which the other servers reach this server, `host:port`; `None` detects the name.
     pub peer_advertise: Option<String>,
-    /// Why the previous server on this directory had to stop, if its data is unusable. This server then joins
-    /// under a new id.
+    /// Set when the server is restarted in the same process, after it has stopped because its data is
+    /// unusable; holds the cause. The server then joins its ensemble again under a new id.
     pub unusable: Option<UnusableMember>,
     /// Called with the reason why the server is not a member yet, worded as in the log.
     pub on_waiting: WaitingObserver,
@@ -68,7 +68,8 @@ pub struct CoordinatorOptions {
     pub servers: Vec<String>,
     /// A server of the ensemble to join.
     pub join: Option<String>,
-    /// Whether this server only votes, without a tree or clients. The first start decides it.
+    /// Whether this server is a witness, which only votes, and has no tree or clients. This is fixed at the
+    /// first start on a data directory.
     pub witness: bool,
     /// The zone of this machine, or empty.
     pub zone: String,
@@ -76,22 +77,24 @@ pub struct CoordinatorOptions {
     pub heartbeat: Duration,
     /// The length of the leader's lease.
     pub lease: Duration,
-    /// The number of voters to which the ensemble grows as servers join. Further servers are spares.
+    /// The number of voters to which the ensemble grows as servers join. Further servers get no vote, and
+    /// stand by to replace a voter.
     pub grow_to: usize,
-    /// A spare replaces a voter that has been silent for this long.
+    /// A member without a vote replaces a voter that has been silent for this long.
     pub replace_after: Duration,
-    /// The interval between scrubs of the ledger.
+    /// The interval between scrubs, which read the stored Paxos log and snapshots to detect corruption.
     pub scrub_every: Duration,
-    /// The servers compare digests of their trees every this many slots. All servers must have the same
-    /// value.
+    /// The servers compare digests of their trees every this many slots (positions in the Paxos log). All
+    /// servers must have the same value.
     pub digest_slots: u64,
     /// Whether read-only clients are served while there is no leader.
     pub read_only: bool,
     /// Whether clients may change the membership (ZooKeeper's `reconfigEnabled`). The ensemble doesn't grow
     /// by itself then.
     pub reconfig: bool,
-    /// The minimum session timeout. The default applies only to clients that mark their timeout as deliberate
-    /// (`protocol::zookeeper::meant_session_ms`), as ours do; others get at least 4 s, as from ZooKeeper.
+    /// The minimum session timeout. If left at its default, it applies only to clients that ask for a short
+    /// timeout on purpose, as Loggos's clients do by encoding it with
+    /// `protocol::zookeeper::meant_session_ms`. Other clients then get at least 4 s, as from ZooKeeper.
     pub session_min: Duration,
     /// The maximum session timeout.
     pub session_max: Duration,
@@ -102,7 +105,8 @@ pub struct CoordinatorOptions {
     pub enforce_quota: bool,
     /// The longest frame of a client in bytes (ZooKeeper's `jute.maxbuffer`).
     pub frame_limit: usize,
-    /// The size of each file of a new ledger, a multiple of 4096. A write may take at most half of a file.
+    /// The size of each file of a newly created ledger (the Paxos log on disk), a multiple of 4096. A write
+    /// may take at most half of a file.
     pub ledger_file_bytes: u64,
     /// How many clients other than brokers may be connected at a time, if the descriptor limit allows it.
     pub connections_max: usize,
@@ -222,21 +226,23 @@ impl CoordinatorOptions {
         Ok(())
     }
 
-    /// Whether other machines take part, so that listeners left at their defaults must be reachable. Reads
-    /// the directory's last membership, because a restart needs no option that names the others.
+    /// Whether the ensemble has servers on other machines, so that listeners left at their loopback defaults
+    /// must bind to all interfaces. Also reads the membership stored in the data directory, because a
+    /// restarting member needs no option that names the other servers.
     pub fn spans_machines(&self) -> bool {
         let mut given = self.servers.iter().chain(&self.join).chain(&self.peer_advertise);
         if given.any(|server| !has_loopback_host(server)) {
             return true;
         }
 
-        // If the operator has set `--peer-listen`, the other listeners' loopback defaults count as
-        // deliberate.
+        // Consult the stored membership only if `--peer-listen` is at its default. An operator who has set
+        // that flag is assumed to have left the other listeners on loopback on purpose.
         self.peer_listen == Self::default().peer_listen
             && self.last_name().is_some_and(|name| !has_loopback_host(&name))
     }
 
-    /// This server's name when it last ran in an ensemble of several. Blocks on the disk.
+    /// This server's peer address in the last membership that it has stored; `None` if the server has always
+    /// been standalone. Blocks on the disk.
     pub fn last_name(&self) -> Option<String> {
         let disk: Arc<dyn Disk> = Arc::new(FsDisk);
         let last = read_last_membership(&disk, &self.data_dir)?;
@@ -258,7 +264,7 @@ impl CoordinatorOptions {
         }
     }
 
-    /// The engine's settings.
+    /// The settings of the Paxos engine that follow from these options.
     pub(crate) fn engine(&self) -> crate::paxos::event::PaxosOptions {
         let default = crate::paxos::event::PaxosOptions::default();
         crate::paxos::event::PaxosOptions {
@@ -270,14 +276,16 @@ impl CoordinatorOptions {
             election_min: self.lease,
             election_max: self.lease * 5 / 3,
             replace_after: self.replace_after,
-            // With `reconfig` the operator decides who votes.
+            // If ZooKeeper's `reconfig` is enabled, the operator decides who votes, so 0 turns off the
+            // automatic promotion of new servers.
             grows_to: if self.reconfig { 0 } else { self.grow_to },
             ..default
         }
     }
 
-    /// The negotiated session timeout. Less than ZooKeeper's minimum is granted only to clients that mark
-    /// their timeout as deliberate, unless the operator has set the minimum.
+    /// The session timeout granted to a client that requests `requested_ms`. With the default `session_min`,
+    /// a client gets at least ZooKeeper's usual 4 s, unless its request is encoded with `meant_session_ms` to
+    /// show that it wants less. A minimum that the operator has set applies to all clients.
     pub(crate) fn session_timeout(&self, requested_ms: i32) -> Duration {
         let requested = Duration::from_millis(u64::try_from(requested_ms).unwrap_or(0));
         let least = if self.session_min == SESSION_MIN && !is_meant_session_ms(requested_ms) {

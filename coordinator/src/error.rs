@@ -36,7 +36,8 @@ pub enum CoordinatorError {
         servers.join(",")
     )]
     NotListed { servers: Vec<String> },
-    /// Joining would discard the imported tree.
+    /// The data directory holds an imported tree for a new ensemble, but the server would join an existing
+    /// ensemble, which would discard that tree.
     #[error(
         "--data-dir: it holds an imported tree, which only a new coordinator can begin with, but this server would join an \
          existing one; start all servers on new directories, or delete {} to join without that tree",
@@ -58,8 +59,8 @@ pub enum CoordinatorError {
     Called { caller: SocketAddr },
 }
 
-/// Why a member can't continue under its server id. A start that is given this value joins under a new id,
-/// and moves the old files aside.
+/// Why a member can't continue under its server id. A server that is started with this value in
+/// `CoordinatorOptions::unusable` joins under a new id, and moves the old files to `aside/`.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{cause}")]
 pub struct UnusableMember {
@@ -93,15 +94,15 @@ pub enum DriverError {
     /// A safety rule of Paxos was violated, and continuing could overwrite chosen values.
     #[error("the servers disagree: {0}; stopping, so that nothing is overwritten")]
     Violation(#[from] crate::paxos::event::SafetyViolation),
-    /// The engine installs a snapshot that the driver has not received.
+    /// The Paxos engine has asked to install the snapshot of this slot, but no such snapshot was downloaded.
     #[error("the snapshot of slot {0} isn't there")]
     NoSnapshot(crate::paxos::ballot::Slot),
-    /// The driver or a listener has panicked. The location is in the log.
+    /// The server's main loop or a listener has panicked. The location is in the log.
     #[error("the coordinator broke off: {0}")]
     Panicked(String),
 }
 
-/// Why the ledger can't be read or written.
+/// Why the ledger (this server's Paxos log and snapshots) can't be read or written.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum LedgerError {
     /// The journal has failed. A failed write is never retried.
@@ -128,7 +129,8 @@ pub enum LedgerError {
         what: &'static str,
         path: PathBuf,
     },
-    /// The directory's ensemble was replaced by a recovered one.
+    /// `loggos coordinator recover` has replaced the ensemble that this directory belongs to by a new
+    /// ensemble.
     #[error(
         "{} belongs to a coordinator that `loggos coordinator recover` has replaced; start the server, and it joins the \
          new one",
@@ -138,7 +140,8 @@ pub enum LedgerError {
         /// The coordinator's directory.
         path: PathBuf,
     },
-    /// The directory's ensemble was founded by mistake. `path` is the marker file that records this.
+    /// This server has founded an ensemble by mistake: a server of another ensemble has since connected to it
+    /// as a member. `path` is the marker file that records this.
     #[error(
         "this server has founded a coordinator of its own, but another one calls it as its member, so it refuses \
          clients. Mount its volume, or start it on an empty data directory with --join. To keep it apart, remove it \
@@ -146,14 +149,15 @@ pub enum LedgerError {
         path.display()
     )]
     Called { path: PathBuf },
-    /// The server has voted, but its promise file is gone.
+    /// The server has voted, but the file with its Paxos promise (the highest ballot that it has promised) is
+    /// gone.
     #[error(
         "{} is missing or empty, so this server must not vote again; restore that file, or start it on an empty data \
          directory with --join",
         path.display()
     )]
     PromiseLost { path: PathBuf },
-    /// Votes were deleted in favour of a snapshot, and no usable snapshot is left.
+    /// The log's older entries were deleted because a snapshot covered them, and no usable snapshot is left.
     #[error(
         "{} is missing or unreadable, and no older snapshot is usable; restore that file, or replace this server \
          if the coordinator has others",
@@ -236,7 +240,8 @@ pub enum OperatorError {
     NotTakenOver { server: u16 },
 }
 
-/// Why a server can't follow a change of the security policy. The text follows the server's name.
+/// Why a server can't follow a change of the security policy. Each message is worded to be printed after the
+/// server's name.
 #[derive(Debug, thiserror::Error)]
 pub enum PolicyChangeBlocker {
     #[error("has no cluster secret yet")]
@@ -246,7 +251,7 @@ pub enum PolicyChangeBlocker {
     /// The server does not require TLS of its peers yet.
     #[error("waits for the other servers before it changes to TLS")]
     PeerTlsPending,
-    /// The server's version doesn't have the secret exchange.
+    /// The server's version is too old to share the cluster secret and the security policy with its peers.
     #[error("runs an older version; update it")]
     OldVersion,
     #[error("is unavailable: {0}")]

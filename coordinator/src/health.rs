@@ -28,8 +28,8 @@ pub struct MemberHealth {
     pub silent_ms: u64,
     /// The time since the member was last known to have caught up.
     pub behind_ms: u64,
-    /// The number of chosen slots that the member lacks; `None` for a witness, or before the member has
-    /// responded to this leader.
+    /// The number of committed log slots that the member lacks; `None` for a witness (a voter that keeps no
+    /// log), or before the member has responded to this leader.
     pub lag_slots: Option<u64>,
 }
 

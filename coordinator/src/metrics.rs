@@ -69,7 +69,7 @@ impl ZkRequestMetrics {
     }
 }
 
-/// The metrics of the ledger's durable writes.
+/// The metrics of the durable writes to the ledger (the Paxos log on disk).
 #[derive(Clone)]
 pub(crate) struct LedgerWriteMetrics {
     entries: Histogram,

@@ -7,9 +7,9 @@ use serde::{Serialize, Serializer};
 pub enum ServerMode {
     Leader,
     Follower,
-    /// A learner that has a leader.
+    /// A member that holds the tree but has no vote, and follows a leader.
     Observer,
-    /// A member that holds no state, and has a leader.
+    /// A member that holds no tree and only takes part in voting, and follows a leader.
     Witness,
     /// The only member of its ensemble.
     Standalone,

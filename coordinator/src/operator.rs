@@ -22,9 +22,11 @@ use crate::wire::four_letter::{self, FourLetterWord};
 
 /// The most redirects that an operator's request follows.
 const REDIRECTS_MAX: usize = 4;
-/// How long a check before a stop waits for the other voters to respond. `loggos health` waits for 2 s.
+/// How long `check_stop` waits for the other voters to respond to the leader. This must be shorter than the 2
+/// s for which `loggos health` waits for the result.
 const STOP_CHECK_DEADLINE: Duration = Duration::from_millis(1200);
-/// How often `check_stop` reads the leader's report, and the time allowed for the report to get here.
+/// How often `check_stop` reads the leader's report on the members' health, and the time allowed for the
+/// report to get here.
 const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// The leadership isn't transferred to a member that is out of sync and has been silent for this long.
 const SILENT_MS: u64 = 2000;
@@ -59,7 +61,8 @@ impl Operator {
             let status = self.status().await.ok_or(QuorumRisk::Unknown)?;
             let verdict = match &status.health {
                 _ if status.reconfiguring => Err(QuorumRisk::Reconfiguring),
-                // The leader sends a removed server no further reports.
+                // This server was removed and no longer hears a leader, so it may stop. It can't wait for a
+                // health report, because the leader sends a removed server none.
                 _ if status.mode == ServerMode::Removed && status.leader == 0 => Ok(()),
                 Some(health) => health.check_stop(status.server, waited.saturating_sub(STOP_CHECK_INTERVAL)),
                 None => Err(QuorumRisk::Unknown),
@@ -147,8 +150,9 @@ impl Operator {
         self.through_leader(PeerRequest::Change(MembershipChange::Remove(ids))).await
     }
 
-    /// Removes servers, and makes the voters in `demoted` learners, in one change. So a voter can leave
-    /// without a successor, and an odd number remains.
+    /// Removes the servers in `removed`, and takes the vote from those in `demoted`, in one membership
+    /// change. So a voter can leave without a replacement: a second voter is demoted, which keeps the number
+    /// of voters odd.
     #[boxed]
     pub async fn remove_and_demote(&self, removed: &[u16], demoted: &[u16]) -> Result<(), OperatorError> {
         // The change lists all members, so it needs this server's membership to be the current one.
@@ -202,8 +206,8 @@ impl Operator {
         Ok(())
     }
 
-    /// Transfers the leadership to the most up-to-date server, or to the given one, which then must be seen
-    /// to lead.
+    /// Transfers the leadership to the server `to`, and waits until this server sees `to` leading. With
+    /// `None`, only asks the leader to hand over to the most up-to-date server.
     #[boxed]
     pub async fn transfer(&self, to: Option<u16>) -> Result<(), OperatorError> {
         let Some(server) = to else { return self.through_leader(PeerRequest::Transfer(None)).await };

@@ -19,13 +19,17 @@ use crate::peer::handshake::ServerInfo;
 use crate::peer::listener::{NEEDS_SECRET, PeerListenerContext};
 use crate::seed::Seed;
 
-/// The interval between checks whether the log is replayed.
+/// The interval at which a starting server checks whether it has replayed its log, and so knows the
+/// membership.
 const REPLAY_POLL: Duration = Duration::from_millis(2);
-/// How long a start waits for the log's replay. After this deadline the server stays in mode `open`, and its
-/// banner says so.
+/// How long a start waits for the log's replay, to learn whether the server is standalone and can apply
+/// `--secure` by itself. After this deadline the server stays in security mode `open`, and its startup banner
+/// says so.
 const REPLAY_DEADLINE: Duration = Duration::from_secs(60);
 
-/// Checks the secret against the server's role, and applies `--secure` to a new data directory.
+/// Builds the task that shares the cluster secret with the peers. Fails if a server with a tree was given a
+/// witness's reduced secret, or a member in security mode `required` has no secret. Applies `--secure` to a
+/// new data directory.
 pub(crate) async fn prepare_exchange(
     trust: Trust,
     options: &CoordinatorOptions,
@@ -60,7 +64,8 @@ pub(crate) async fn prepare_exchange(
     Ok(exchange)
 }
 
-/// Forms or joins an ensemble, while the exchange obtains the secret.
+/// Forms or joins an ensemble, unless the server is a member already. Meanwhile runs the secret exchange,
+/// which obtains the cluster secret from the peers.
 pub(crate) async fn become_member(
     shared: &PeerListenerContext,
     options: &CoordinatorOptions,
@@ -78,8 +83,9 @@ pub(crate) async fn become_member(
     if founds_alone && let Some(call) = await_calls(shared, listening).await.first() {
         return Err(CoordinatorError::Called { caller: call.from });
     }
-    // Generate the secret only after the check for calls. A refused directory must have no secret, which
-    // would keep it from joining.
+    // Generate the cluster secret only after the check above that no existing ensemble claims this server as
+    // a member. If one does, the directory must stay without a secret, because a secret of its own would keep
+    // it from joining that ensemble.
     if founds_alone && exchange.trust.mode() != Mode::Local {
         secure_alone(exchange).await?;
     }
@@ -88,14 +94,15 @@ pub(crate) async fn become_member(
         file = bootstrap::ensure_member(shared, options, listening, info, file, seed) => file?,
         never = exchange.run() => match never {},
     };
-    // The ensemble's policy overrides this server's flags. A failure is ignored here, since later rounds
-    // report it.
+    // Poll the peers once more, so that the ensemble's security policy overrides this server's flags before
+    // it serves. A failure is ignored here, since the background polls retry and report it.
     let _ = exchange.round().await;
     Ok(file)
 }
 
-/// Waits for calls before a sole voter starts to serve. Only a server with `--peer-advertise` expects peers,
-/// and so delays its start. The driver checks later calls.
+/// Before a sole voter starts to serve, waits for connections from peers that consider it a member of their
+/// ensemble, and returns them. Only a server with `--peer-advertise` expects peers, and so delays its start.
+/// The main loop checks later connections.
 pub(crate) async fn await_calls(
     shared: &PeerListenerContext,
     listening: &ListenAddresses,
@@ -128,7 +135,8 @@ async fn is_alone(exchange: &SecretExchange) -> bool {
     exchange.listed() == 1
 }
 
-/// A standalone server needs no agreement: it has its secret, and obeys `--secure`, before its start returns.
+/// Generates a standalone server's cluster secret if it has none, and applies `--secure`. No peer has to
+/// agree, so both take effect before the server's start returns.
 async fn secure_alone(exchange: &SecretExchange) -> Result<(), CoordinatorError> {
     let trust = &exchange.trust;
     if trust.is_open_despite_flag()
@@ -148,7 +156,8 @@ async fn secure_alone(exchange: &SecretExchange) -> Result<(), CoordinatorError>
     });
     match stored.await {
         Err(error) if exchange.trust.options().secure => Err(cannot_store(error)),
-        // A server in mode `open` must start even on a full disk. The secret exchange retries the write.
+        // Without `--secure`, ignore a failed write: a server in security mode `open` must start even on a
+        // full disk. The background task that shares the secret retries the write.
         _ => Ok(()),
     }
 }

@@ -18,10 +18,12 @@ pub struct SecurityStatus {
     /// The server's id in the ensemble.
     pub server: u16,
     pub address: String,
-    /// The epoch of the server's policy, or why the server can't follow a change of the policy.
+    /// The epoch (version) of the server's security policy, or why the server can't follow a change of that
+    /// policy.
     pub epoch: Result<u64, PolicyChangeBlocker>,
-    /// Whether the server's secret is older than the caller's, the same, or newer. This outranks the epoch,
-    /// since a crash of version 0.4.0 can leave a server with the new epoch and the old secret.
+    /// Whether the server's secret is older than the caller's, the same, or newer. To decide which server is
+    /// up to date, compare this before `epoch`, since a crash of version 0.4.0 can leave a server with the
+    /// new epoch and the old secret.
     pub secret_order: Ordering,
     /// The key for sending the server a new secret; `None` if the server is unavailable, or its version is
     /// too old.
@@ -86,7 +88,8 @@ fn compare_secrets(ids: &[String], secret: &ClusterSecret) -> Ordering {
     }
 }
 
-/// Whether a server can follow a change of the policy that a holder of `secret` makes.
+/// Checks that the server with the security state `announced` can follow a change of the security policy that
+/// is made with `secret`: it must share that secret, and require TLS of its peers.
 fn check_ready(announced: &SecurityAnnouncement, secret: &ClusterSecret) -> Result<(), PolicyChangeBlocker> {
     if !announced.has_secret() {
         Err(PolicyChangeBlocker::NoSecret)

@@ -1,8 +1,8 @@
 //! The seed: an imported tree with which a new ensemble begins (decision 0040).
 //!
-//! The servers in `--servers` copy the newest seed from each other, and the ensemble forms only when all full
-//! servers have the same seed. Each server stores the seed as its first snapshot before it takes its id, so
-//! no voter is ever empty.
+//! The servers in `--servers` copy the newest seed from each other, and the ensemble forms only when all
+//! servers except witnesses (which hold no tree) have the same seed. Each server stores the seed as its first
+//! snapshot before it takes its id, so no voter is ever empty.
 
 use std::io;
 use std::path::Path;
@@ -23,7 +23,7 @@ use crate::peer::exchange::request_data;
 use crate::peer::handshake::{PeerRequest, SeedId};
 use crate::tree::{Tree, TreeError};
 
-/// A verified snapshot of a tree.
+/// An imported tree with which a new ensemble begins, as a snapshot that was checked to be readable.
 #[derive(Clone, Debug)]
 pub(crate) struct Seed {
     pub id: SeedId,
@@ -33,7 +33,8 @@ pub(crate) struct Seed {
 impl Seed {
     fn verify(state: Bytes) -> Result<Self, TreeError> {
         let zxid = Tree::restore(&state)?.zxid().raw();
-        // Equal trees have equal snapshots, which end with their checksum.
+        // Identify the tree by the snapshot's length and the checksum in its last 4 bytes. Equal trees have
+        // equal snapshots, and so get equal ids.
         let checksum = u32::from_be_bytes(*state.last_chunk().ok_or(TreeError::Malformed)?);
         let digest = ((state.len() as u64) << 32) | u64::from(checksum);
         Ok(Self { id: SeedId { zxid, digest }, state })
@@ -43,13 +44,14 @@ impl Seed {
         (self.id, self.state)
     }
 
-    /// The seed of `dir`, if it has one. Blocks on the disk.
+    /// Reads and verifies the imported tree in `dir`, if there is one. Blocks on the disk.
     pub fn read(dir: &Path) -> Result<Option<Self>, LedgerError> {
         let state = ledger::read_seed(&FsDisk, dir)?;
         state.map(Self::verify).transpose().map_err(|error| corrupt(dir, error))
     }
 
-    /// Copies the seed `id` from another server.
+    /// Downloads the imported tree from the server at `address`. Fails unless that tree is the one that `id`
+    /// identifies.
     pub async fn fetch(trust: &Trust, address: &str, id: SeedId) -> io::Result<Self> {
         let mut state = Vec::new();
         loop {
@@ -65,16 +67,16 @@ impl Seed {
         seed.ok().filter(|seed| seed.id == id).ok_or_else(|| io::Error::other("it has changed meanwhile"))
     }
 
-    /// Stores the seed as the first snapshot of an ensemble that was founded with `founding`. Blocks on the
-    /// disk.
+    /// Stores the imported tree as the first snapshot of an ensemble that was founded with `founding`. Blocks
+    /// on the disk.
     pub fn install(&self, dir: &Path, founding: &EnsembleConfig) -> Result<(), LedgerError> {
         let mut tree = Tree::restore(&self.state).map_err(|error| corrupt(dir, error))?;
         tree.configure(0, |zxid| config_text(founding, zxid));
         let history = ConfigHistory::founding(founding.clone(), PaxosOptions::default().alpha);
 
         let (ledger, _) = Ledger::open(Arc::new(FsDisk), dir, 0, true)?;
-        // The snapshot takes slot 1, for which no server has a value, so a server that joins later must fetch
-        // a snapshot.
+        // Store the snapshot at slot 1 instead of 0. No server has a log entry for that slot, so a server
+        // that joins later must fetch a snapshot, and thereby gets the imported tree.
         let stored = ledger.begin_with(Slot::FIRST, &encode_history(&history), &tree.snapshot());
         ledger.close();
         stored

@@ -9,18 +9,20 @@ use std::time::Duration;
 
 use loggos_protocol::ids::SessionId;
 
-/// The width of a bucket, and the interval at which [`SessionExpiry::expired`] must be called. A session
-/// lives up to one tick longer than its timeout.
+/// The granularity of session deadlines, and the interval at which [`SessionExpiry::expired`] must be called.
+/// A session lives up to one tick longer than its timeout.
 pub const TICK: Duration = Duration::from_millis(50);
 
-/// A longer gap between two calls is a stall of this server.
+/// A longer gap between two calls of `SessionExpiry` means that this server was paused. The gap doesn't count
+/// towards any session's timeout.
 pub const STALL: Duration = Duration::from_millis(200);
 
 /// The most sessions plus ephemeral nodes in one batch of expiries. Clients' writes wait while a batch is
 /// applied.
 const BATCH_WEIGHT: usize = 128;
 
-/// A session that is overdue by this long expires even if the batch is full.
+/// A session that is overdue by this long expires at once, even if the current batch of expiries has reached
+/// `BATCH_WEIGHT`.
 const OVERDUE_MAX: Duration = Duration::from_secs(1);
 
 /// The deadlines of all sessions.
@@ -30,7 +32,8 @@ pub struct SessionExpiry {
     buckets: BTreeMap<u64, BTreeSet<SessionId>>,
     /// The time of the last call.
     seen: Option<Duration>,
-    /// The sum of all stalls. Deadlines are measured on a clock that excludes the stalls.
+    /// The total time for which this server was paused. Deadlines are measured on a clock that excludes this
+    /// time, since no client could be heard then.
     stalled: Duration,
 }
 
@@ -122,7 +125,8 @@ impl SessionExpiry {
         self.sessions.is_empty()
     }
 
-    /// `now` minus all stalls, including one that ends now.
+    /// `now` minus all the time for which this server was paused. A gap of more than `STALL` since the last
+    /// call counts as such a pause.
     fn own_time(&mut self, now: Duration) -> Duration {
         let gap = self.seen.map_or(Duration::ZERO, |seen| now.saturating_sub(seen));
         if gap > STALL {
@@ -200,7 +204,8 @@ mod tests {
         let mut expiry = SessionExpiry::default();
         expiry.track(A, ms(500), ms(0));
         assert_eq!(run(&mut expiry, 0, 450), []);
-        // A stall of ten seconds leaves the session the 50 ms that it had.
+        // A pause of this server for ten seconds doesn't count: afterwards the session still has the 50 ms
+        // that it had before.
         assert_eq!(run(&mut expiry, 10_450, 10_500), []);
         assert_eq!(run(&mut expiry, 10_550, 11_000), [(10_550, A)]);
     }

@@ -39,7 +39,8 @@ use crate::server::listener::{self, ConnectionLimits};
 use crate::stored_state::{self, DirectoryOwner, StoredState};
 use crate::wire::outbox::UnsentBytes;
 
-/// For this long after its founding, a lone server stops if another ensemble contacts it as a member.
+/// For this long after it has founded its own ensemble, a standalone server stops if another ensemble
+/// connects to it as a member, since it is then probably a member that has lost its disk.
 const NEWLY_FOUNDED: Duration = Duration::from_secs(24 * 3600);
 
 /// The entry point for starting a coordination server.
@@ -279,7 +280,7 @@ impl CoordinationServer {
     }
 }
 
-/// A server whose peer port is open, and whose driver doesn't run yet.
+/// A starting server whose peer port is open, but whose main loop doesn't run yet.
 struct Starting<'a> {
     shared: &'a PeerListenerContext,
     options: CoordinatorOptions,
@@ -329,7 +330,9 @@ impl Starting<'_> {
             zone: own.zone.clone(),
             boot: info.boot,
             incarnation: identity.incarnation.raw(),
-            // A witness deletes its votes without a snapshot, so its stored prefix proves nothing.
+            // Peers compare the stored commit index with earlier ones to detect an old copy of a directory. A
+            // witness (a voter without a tree) deletes its votes without a snapshot, so its stored index
+            // proves nothing, and isn't sent.
             stored_slot: if own.role.holds_state() { stored.stored_slot().map(Slot::raw) } else { None },
             position: None,
         };
@@ -369,7 +372,8 @@ impl Starting<'_> {
             call.check(self.last_known.of_engine(), membership)?;
         }
 
-        // No peer connects to a replaced server, so also ask the servers in `--servers` and `--join`.
+        // If the ensemble has removed this server's id meanwhile, no peer connects to this server, so also
+        // ask the servers in `--servers` and `--join`.
         for contact in self.options.servers.iter().chain(&self.options.join) {
             let response = send_request(&self.shared.exchange.trust, contact, None, &PeerRequest::Info).await;
             if let Ok((PeerResponse::ServerInfo(peer), _)) = response
@@ -400,7 +404,7 @@ impl CoordinatorHandle {
         self.client_addr
     }
 
-    /// Whether clients can connect; false on a witness.
+    /// Whether clients can connect; false on a witness, which only votes.
     pub const fn takes_clients(&self) -> bool {
         self.takes_clients
     }
@@ -425,7 +429,8 @@ impl CoordinatorHandle {
         &self.joined_as
     }
 
-    /// Whether this server is a founder of its ensemble, or has a founder's name.
+    /// Whether this server is in its ensemble's first membership, or has the peer address of a server in that
+    /// membership.
     pub const fn has_founders_name(&self) -> bool {
         self.has_founders_name
     }
@@ -460,7 +465,7 @@ impl CoordinatorHandle {
     }
 
     async fn end(mut self) {
-        // Sending fails if the driver has failed, which it has logged.
+        // Ignore a failed send: the main loop has then already ended with an error, which it has logged.
         if let Some(stop) = self.stop.take() {
             let _ = stop.send(());
         }
@@ -494,11 +499,12 @@ fn bound(
     listener.local_addr().map_err(|source| CoordinatorError::Listen { option, address, source })
 }
 
-/// The default bulk port is this far above the peer port: 2888 and 3888 are ZooKeeper's usual pair.
+/// The default bulk port (for catch-up traffic) is this far above the peer port: 2888 and 3888 are
+/// ZooKeeper's usual pair.
 const BULK_PORT_OFFSET: u16 = 1000;
 
-/// Binds the configured bulk address, or else the default port. If that is taken any free port will do,
-/// because peers learn it from the handshake.
+/// Binds the port for catch-up traffic between servers: `--bulk-listen`, or else the default port. If the
+/// default is taken, any free port will do, because peers learn the port from the handshake.
 fn bind_bulk(options: &CoordinatorOptions) -> Result<TcpListener, CoordinatorError> {
     if let Some(address) = options.bulk_listen {
         return listener::bind("--bulk-listen", address);
@@ -509,7 +515,8 @@ fn bind_bulk(options: &CoordinatorOptions) -> Result<TcpListener, CoordinatorErr
     listener::bind("--bulk-listen", at(above)).or_else(|_| listener::bind("--bulk-listen", at(0)))
 }
 
-/// Whether the server is a witness. A member's directory decides that, and the option only for a new one.
+/// Whether the server is a witness, which votes but holds no tree. For a member, its stored role decides
+/// that. The option `--witness` counts only for a new data directory.
 ///
 /// # Errors
 /// If the option says witness, and the directory belongs to a full server.
@@ -529,8 +536,9 @@ fn is_witness(
     Ok(known.unwrap_or(options.witness))
 }
 
-/// Until when this server counts as newly founded. On a random port it never does: a peer that connects there
-/// is looking for the port's previous owner.
+/// Until when this server counts as newly founded, and so stops if another ensemble connects to it as a
+/// member. On a random port it never counts as such: a peer that connects there is looking for the port's
+/// previous owner.
 fn newly_founded_until(options: &CoordinatorOptions, identity: &StoredServerIdentity) -> Instant {
     let age = if options.peer_listen.port() == 0 {
         NEWLY_FOUNDED

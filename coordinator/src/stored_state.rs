@@ -28,7 +28,8 @@ pub(crate) struct DirectoryOwner {
 }
 
 impl DirectoryOwner {
-    /// Opens or creates the directory, and begins the next incarnation.
+    /// Opens or creates the directory, and increments the count of starts (the incarnation) in its identity
+    /// file.
     pub fn read(dir: &Path) -> Result<Self, LedgerError> {
         let disk: Arc<dyn Disk> = Arc::new(FsDisk);
         check_layout(&disk, dir)?;
@@ -45,8 +46,8 @@ impl DirectoryOwner {
         let mut file = IdentityFile::open(&disk, dir, rand::random_range(1..=u64::MAX));
         let identity = file.as_ref().map(|file| file.get().clone()).unwrap_or_default();
 
-        // The last membership has a file of its own. If that file names a member and the identity doesn't,
-        // the identity was lost, and the directory must not be treated as new.
+        // The file `members` holds this server's id and last membership. If that file names a member and the
+        // file `identity` doesn't, the identity was lost, and the directory must not be treated as new.
         let last_known = match read_last_membership(&disk, dir) {
             Some(last) if (last.ensemble, last.server) == (identity.ensemble, identity.server) => {
                 StoredServerIdentity { entry: last.entry, ..identity }
@@ -117,14 +118,15 @@ impl StoredState {
         newest.map_or(&identity.entry, |(_, config)| config)
     }
 
-    /// The end of the chosen prefix that the directory has stored; `None` if a part of the prefix may be
-    /// lost.
+    /// The commit index that is stored in the directory; `None` if there is none, or corruption may have
+    /// destroyed votes.
     pub fn stored_slot(&self) -> Option<Slot> {
         let is_whole = self.state.uncertain_above.is_none() && self.state.chosen_upto != Slot::ZERO;
         is_whole.then(|| self.state.chosen_upto.max(self.restored.applied))
     }
 
-    /// Rebuilds the engine. `own` has the server's current addresses.
+    /// Builds the Paxos engine and the tree's replica from the stored state. `own` is this server's member
+    /// record, with its current addresses.
     pub fn into_replica(
         self,
         options: CoordinatorOptions,
@@ -161,7 +163,8 @@ fn restore(
     let (_, at_snapshot) = restored.configs.latest();
 
     if state.uncertain_above.is_some() && at_snapshot.voters().len() == 1 {
-        // A sole voter would lead at once, and no other server could restore the lost votes.
+        // Refuse to start: corruption has destroyed votes, and this server is the only voter. It would lead
+        // at once, and no other server could restore those votes.
         let why = "entries that were acknowledged can't be read any more (`loggos coordinator recover` goes on without them)";
         return Err(LedgerError::Corrupt { path: dir.to_owned(), why: why.to_owned() });
     }

@@ -27,8 +27,8 @@ pub(crate) async fn accept(
         },
     )?;
 
-    // A client with Nagle's algorithm holds its first request back until the end of its handshake is
-    // acknowledged.
+    // Send the TCP ACK at once, because a client with Nagle's algorithm holds its first request back until
+    // the end of its TLS handshake is acknowledged.
     loggos_platform::socket::acknowledge_now(stream.tcp().as_fd());
     Ok(stream)
 }
@@ -41,7 +41,7 @@ pub(crate) fn subject(stream: &Stream, credentials: Option<Arc<Credentials>>) ->
         .filter(|subject| *subject != Subject::Superseded)
 }
 
-/// Returns when `is_allowed` is false. It is checked now and after each change of the policy.
+/// Returns when `is_allowed` is false. It is checked now and after each change of the security policy.
 pub(crate) async fn until_disallowed(trust: &Trust, is_allowed: impl Fn() -> bool) {
     let mut changes = trust.changes();
     while is_allowed() {

@@ -244,7 +244,9 @@ impl ZkWatchManager {
     }
 
     fn add_recursive(&self, path: &str, recipients: &mut WatchRecipients) {
-        // A watched ancestor sorts before `path`, and so is a prefix of every key between the two.
+        // `nearest` is the last watched path that sorts at or before `path`. A watched ancestor of `path` is
+        // a prefix of every key between the two, including `nearest`. So the loop below looks up only the
+        // ancestors that `nearest` starts with.
         let mut earlier = self.recursive.range::<str, _>((Bound::Unbounded, Bound::Included(path)));
         let Some((nearest, _)) = earlier.next_back() else { return };
 
