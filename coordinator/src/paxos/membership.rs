@@ -99,8 +99,8 @@ pub struct EnsembleMember {
     pub client: String,
     /// The server's zone, meaning a failure domain, or empty.
     pub zone: String,
-    /// A random number from the joining server, so that a repeated join request gets the same id. 0 for
-    /// founders.
+    /// A random number that identifies the server's data directory, so that a repeated join request gets the
+    /// same id. The token 0 never counts as a repetition.
     pub token: u64,
     pub standing: VoteProvenance,
 }
