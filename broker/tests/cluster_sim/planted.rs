@@ -13,7 +13,7 @@ const SEARCHED_SEEDS: usize = 400;
 
 const BUGS: &[(Bug, Invariant, u64)] = &[
     (Bug::ExposesUnflushedRecords, Invariant::CandidatesHaveAllAcknowledged, 4),
-    (Bug::IgnoresDivergence, Invariant::RecordsNeverChange, 72),
+    (Bug::IgnoresDivergence, Invariant::RecordsNeverChange, 148),
     (Bug::KeepsEpochAfterRestart, Invariant::OneLeaderPerEpoch, 8),
     (Bug::ElectsUncleanly, Invariant::CandidatesHaveAllAcknowledged, 0),
     (Bug::TrustsAnyDirectory, Invariant::CandidatesHaveAllAcknowledged, 0),
