@@ -15,7 +15,7 @@ use crate::log_dirs::LogDirs;
 use crate::metadata::{ClusterView, Metadata, PartitionView, TopicView};
 use crate::partition::ReplicaManager;
 use crate::partition::changes::ChangedTopic;
-use crate::stats::Collector;
+use crate::stats::StatsCollector;
 
 loggos_metrics::declare! {
     PARTITIONS: Gauge(Count) = "loggos_partitions",
@@ -214,7 +214,7 @@ pub async fn run(
     me: BrokerId,
     metadata: Metadata,
     table: Arc<ReplicaManager>,
-    facts: Arc<Collector>,
+    facts: Arc<StatsCollector>,
     sync: watch::Sender<ReplicaSync>,
 ) {
     let mut views = metadata.changes();

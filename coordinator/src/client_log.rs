@@ -214,17 +214,17 @@ impl fmt::Display for ClientProblem {
 
 /// The rate-limited log. Clones share one limit.
 #[derive(Clone, Debug)]
-pub(crate) struct ClientLog(Arc<Mutex<LogLimiter<Key>>>);
+pub(crate) struct ClientProblemLogger(Arc<Mutex<LogLimiter<Key>>>);
 
 type Key = (IpAddr, Discriminant<ClientProblem>);
 
-impl Default for ClientLog {
+impl Default for ClientProblemLogger {
     fn default() -> Self {
         Self(Arc::new(Mutex::new(LogLimiter::new(LINES_MAX, KEYS_MAX, PAUSE_MAX))))
     }
 }
 
-impl ClientLog {
+impl ClientProblemLogger {
     /// Applies the rate limit. Returns `None` if the line is suppressed, or else how many lines were
     /// suppressed before it.
     fn admit(&self, address: IpAddr, why: &ClientProblem, now: Instant) -> Option<u64> {
@@ -262,7 +262,7 @@ mod tests {
 
     #[test]
     fn an_http_health_check_is_logged_a_few_times_a_day() {
-        let limit = ClientLog::default();
+        let limit = ClientProblemLogger::default();
         let begin = Instant::now();
         let day = 24 * 3600;
         let lines = (0..day).filter_map(|second| {
@@ -280,7 +280,7 @@ mod tests {
 
     #[test]
     fn many_clients_cause_few_lines() {
-        let limit = ClientLog::default();
+        let limit = ClientProblemLogger::default();
         let begin = Instant::now();
         let why = ClientProblem::SessionGone { session: 1 };
         let lines = (0..=255).filter(|last| limit.admit(address(*last), &why, begin).is_some()).count();

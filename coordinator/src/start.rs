@@ -15,7 +15,7 @@ use tokio::task::JoinHandle;
 
 use crate::bootstrap::own_name::NameFinder;
 use crate::bootstrap::{ListenAddresses, on_disk, rejoin};
-use crate::client_log::ClientLog;
+use crate::client_log::ClientProblemLogger;
 use crate::config::CoordinatorOptions;
 use crate::driver::{
     self, DriverInbox, DriverParts, INPUTS_MAX, PEER_EVENTS_MAX, PEER_REQUESTS_MAX, PolicyFeed, TreeReplica,
@@ -153,7 +153,7 @@ impl CoordinationServer {
         let shared = Arc::new(PeerListenerContext {
             state,
             exchange: Arc::clone(&exchange),
-            log: ClientLog::default(),
+            log: ClientProblemLogger::default(),
             calls: Arc::default(),
         });
         let listeners = std::iter::once(peers).chain(bulk);
@@ -199,7 +199,7 @@ impl CoordinationServer {
         let takes_clients = clients.is_some();
         log_start(&replica, own, takes_clients);
 
-        let client_log = ClientLog::default();
+        let client_log = ClientProblemLogger::default();
         let limits = ClientConnectionSettings {
             frame: options.frame_limit,
             unsent: UnsentBytes::default(),

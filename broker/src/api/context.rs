@@ -26,7 +26,7 @@ use crate::partition::{Partition, ReplicaManager};
 use crate::security::audit::AuditedChanges;
 use crate::security::{ClientAccess, ConnectionThrottle, Security};
 use crate::share_delivery::SharePartitionManager;
-use crate::stats::Collector;
+use crate::stats::StatsCollector;
 use crate::tier_tasks::{RemoteLogManager, SharedPreDeletionSnapshot, TierStatusReporter, disabling};
 use crate::transaction::TransactionCoordinator;
 
@@ -52,7 +52,7 @@ pub struct BrokerContext {
     pub table: Arc<ReplicaManager>,
     pub tier: Arc<RemoteLogManager>,
     pub tier_reporter: TierStatusReporter,
-    pub facts: Arc<Collector>,
+    pub facts: Arc<StatsCollector>,
     pub groups: Arc<GroupCoordinator>,
     pub shares: Arc<SharePartitionManager>,
     pub(crate) offsets_topic: Arc<OffsetsTopic>,
@@ -116,7 +116,7 @@ impl BrokerContext {
         change: impl Fn(Configs) -> Result<Configs, AdminError>,
         deleted: &[&str],
         validate_only: bool,
-        safeguard: &SharedPreDeletionSnapshot,
+        snapshot: &SharedPreDeletionSnapshot,
     ) -> Result<Option<Undo>, AdminError> {
         let topic = if let ConfigEntity::Topic(name) = entity {
             self.metadata.view().topics.get(name).cloned()
@@ -167,7 +167,7 @@ impl BrokerContext {
             && let Some(topic) = &topic
             && let Ok(after) = change(Configs::clone(&topic.configs))
         {
-            undo = self.tier.snapshot_before_change(&topic.name, &topic.configs, &after, safeguard).await;
+            undo = self.tier.snapshot_before_change(&topic.name, &topic.configs, &after, snapshot).await;
         }
 
         if let Some(after) = self.admin.change_configs(entity, change, validate_only).await? {

@@ -37,7 +37,7 @@ use crate::lifecycle::directories::RegisteredDirectories;
 use crate::listeners::ListenerSpec;
 use crate::options::BrokerOptions;
 use crate::security::Security;
-use crate::stats::Collector;
+use crate::stats::StatsCollector;
 use crate::stop_check::StopCheck;
 use crate::tasks::{SupervisedTasks, TaskFailure};
 
@@ -115,7 +115,7 @@ impl BrokerHandle {
 
     /// The collector of the broker's statistics. Drop the collector before the shutdown, because it keeps the
     /// coordinator session open.
-    pub fn facts(&self) -> Arc<Collector> {
+    pub fn facts(&self) -> Arc<StatsCollector> {
         Arc::clone(&self.context.facts)
     }
 

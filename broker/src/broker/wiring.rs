@@ -43,7 +43,7 @@ use crate::security::Security;
 use crate::security::audit::topic::TopicWriter;
 use crate::server::OpenConnections;
 use crate::share_delivery::{SharePartitionManager, ShareServices};
-use crate::stats::Collector;
+use crate::stats::StatsCollector;
 use crate::strays::StraySweeper;
 use crate::tasks::{self, SupervisedTasks};
 use crate::tier_tasks::{BackupTasks, RemoteLogManager, TierStatusReporter};
@@ -270,7 +270,7 @@ impl BrokerComponents {
         let (transactions, queue) =
             TransactionCoordinator::new(me, registry.clone(), admin.clone(), groups.clone(), peers);
 
-        let facts = Collector::new(
+        let facts = StatsCollector::new(
             registry.clone(),
             table.clone(),
             cold,

@@ -343,13 +343,13 @@ mod tests {
                 DirectoryContents { copies, ..DirectoryContents::of(incarnations) }
             };
             let holdings = listed.iter().map(holding).collect();
-            let mut custody = ReplicaInventory { holdings, is_shared: true, ..ReplicaInventory::default() };
-            assert_eq!(custody.clones(), None);
+            let mut inventory = ReplicaInventory { holdings, is_shared: true, ..ReplicaInventory::default() };
+            assert_eq!(inventory.clones(), None);
 
-            for (key, dirs) in custody.duplicates() {
+            for (key, dirs) in inventory.duplicates() {
                 let copies = dirs.iter().map(|dir| (*dir, self.disks[listed[*dir]].logs[&key].0)).collect();
                 let needed = self.partitions[&key].awaited.as_ref().unwrap_or(&self.registered);
-                for dir in custody.keep_one(key, copies, needed) {
+                for dir in inventory.keep_one(key, copies, needed) {
                     self.disks[listed[dir]].logs.remove(&key);
                     self.survive()?;
                 }
@@ -360,7 +360,7 @@ mod tests {
             }
 
             for (key, state) in &mut self.partitions {
-                if custody.verdict(&self.registered, *key) == ReplicaCompleteness::Absent {
+                if inventory.verdict(&self.registered, *key) == ReplicaCompleteness::Absent {
                     state.awaited.get_or_insert_with(|| self.registered.clone());
                 }
             }
@@ -371,7 +371,7 @@ mod tests {
             for (key, state) in &mut self.partitions {
                 state
                     .awaited
-                    .take_if(|awaited| custody.verdict(awaited, *key) == ReplicaCompleteness::Complete);
+                    .take_if(|awaited| inventory.verdict(awaited, *key) == ReplicaCompleteness::Complete);
             }
             Some(())
         }
@@ -506,7 +506,8 @@ mod tests {
                     Sibling::Offline | Sibling::Unlisted => None,
                 });
                 let has_offline = sibling == Sibling::Offline;
-                let custody = ReplicaInventory { holdings, is_shared: true, has_offline, is_registry_behind };
+                let inventory =
+                    ReplicaInventory { holdings, is_shared: true, has_offline, is_registry_behind };
 
                 let expected = match (copy, sibling) {
                     _ if !knows => ReplicaCompleteness::Absent,
@@ -519,7 +520,7 @@ mod tests {
                     (None, _) => ReplicaCompleteness::Absent,
                 };
                 let name = if is_given_up { incarnations::without_replica(NAME) } else { NAME.to_owned() };
-                assert_eq!(custody.verdict(&name, KEY), expected, "{name}: {custody:?}");
+                assert_eq!(inventory.verdict(&name, KEY), expected, "{name}: {inventory:?}");
             }
         }
     }
@@ -528,8 +529,8 @@ mod tests {
     fn an_unconfirmed_copy_never_beats_a_complete_one() {
         for unsound in [LogCondition::Corrupt, LogCondition::Suspect] {
             let holdings = vec![holding(true, Some(LogCondition::Sound)), holding(true, Some(unsound))];
-            let mut custody = ReplicaInventory { holdings, is_shared: true, ..ReplicaInventory::default() };
-            assert_eq!(custody.keep_one(KEY, vec![(0, 1), (1, 2)], NAME), [1]);
+            let mut inventory = ReplicaInventory { holdings, is_shared: true, ..ReplicaInventory::default() };
+            assert_eq!(inventory.keep_one(KEY, vec![(0, 1), (1, 2)], NAME), [1]);
         }
     }
 

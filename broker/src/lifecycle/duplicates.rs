@@ -25,15 +25,15 @@ struct Duplicate {
 }
 
 /// Removes all but one copy of each partition that is in several log directories. The caller must first
-/// recover those logs, and only then build `custody`, the inventory that says which copies are intact.
+/// recover those logs, and only then build `inventory`, which says which copies are intact.
 pub(super) async fn remove(
     dirs: &LogDirs,
-    mut custody: ReplicaInventory,
+    mut inventory: ReplicaInventory,
     registry: &Registry,
     me: BrokerId,
 ) -> Result<(), BrokerError> {
     let mut partitions: BTreeMap<ReplicaKey, Copies> = BTreeMap::new();
-    for (key @ (topic_id, partition), holders) in custody.duplicates() {
+    for (key @ (topic_id, partition), holders) in inventory.duplicates() {
         let log_in = |dir: usize| Some((dir, dirs.open[dir].log(topic_id, partition)?));
         partitions.insert(key, holders.into_iter().filter_map(log_in).collect());
     }
@@ -45,7 +45,7 @@ pub(super) async fn remove(
     let mut duplicates = Vec::new();
     for (key, copies) in partitions {
         let needed = awaited.get(&key).unwrap_or(&last);
-        duplicates.extend(all_but_one(&mut custody, key, copies, needed));
+        duplicates.extend(all_but_one(&mut inventory, key, copies, needed));
     }
 
     for dir in &dirs.open {
@@ -79,14 +79,14 @@ async fn awaited_incarnations(
 /// Chooses which of a partition's `copies` to keep, and returns the others. Prefers a copy that has all the
 /// records of `needed`, an incarnation (registered run) of the broker.
 fn all_but_one(
-    custody: &mut ReplicaInventory,
+    inventory: &mut ReplicaInventory,
     key: ReplicaKey,
     mut copies: Copies,
     needed: &str,
 ) -> Vec<Duplicate> {
-    let may_be_move = !custody.is_registry_behind && custody.are_all_complete(key, needed);
+    let may_be_move = !inventory.is_registry_behind && inventory.are_all_complete(key, needed);
     let ranks = copies.iter().map(|(dir, log)| (*dir, rank(log))).collect();
-    let leaving = custody.keep_one(key, ranks, needed);
+    let leaving = inventory.keep_one(key, ranks, needed);
 
     let others: Vec<_> = copies.extract_if(.., |dir, _| leaving.contains(dir)).collect();
     let twin = if may_be_move { copies.into_values().next() } else { None };

@@ -65,7 +65,7 @@ impl IncarnationChange {
 
     /// Lists the logs that are now in each log directory, with their condition. The result decides whether
     /// each replica still has all the records that it acknowledged.
-    pub fn custody(&self, dirs: &LogDirs) -> ReplicaInventory {
+    pub fn inventory(&self, dirs: &LogDirs) -> ReplicaInventory {
         let mut holdings = Vec::new();
         for (dir, identity) in dirs.open.iter().zip(&self.identities) {
             let mut holding = DirectoryContents::recovered(identity.incarnations.clone(), dir);
@@ -109,7 +109,7 @@ impl IncarnationChange {
             return Ok(());
         }
 
-        let keys = Vec::from_iter(self.custody(dirs).duplicates().into_keys());
+        let keys = Vec::from_iter(self.inventory(dirs).duplicates().into_keys());
         if keys.is_empty() {
             return Ok(());
         }
@@ -121,7 +121,7 @@ impl IncarnationChange {
 
         // Build the inventory of logs anew, since recovering the duplicates may have shown that some are
         // corrupt.
-        duplicates::remove(dirs, self.custody(dirs), registry, self.identities[0].broker_id).await
+        duplicates::remove(dirs, self.inventory(dirs), registry, self.identities[0].broker_id).await
     }
 
     /// Writes each log directory's new identity to `broker.json.next`, ahead of the broker's registration.

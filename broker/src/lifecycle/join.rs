@@ -286,9 +286,9 @@ async fn try_register(
     if dirs.deferred_count() > 0 {
         early_metadata = Some(read_metadata().await?);
     }
-    registration.custody = renewing(registry, custody(succession, dirs, early_metadata.as_ref())).await?;
+    registration.inventory = renewing(registry, inventory(succession, dirs, early_metadata.as_ref())).await?;
     if early_metadata.is_some() {
-        let unconfirmed = registration.custody.unconfirmed_topics(&registry.number(id).await?.life);
+        let unconfirmed = registration.inventory.unconfirmed_topics(&registry.number(id).await?.life);
         if unconfirmed.is_none_or(|topics| !topics.is_empty()) {
             // Registering will withdraw incomplete replicas from their ISRs. Drop the metadata that was
             // loaded early, so that the broker starts from metadata that shows those changes.
@@ -300,7 +300,7 @@ async fn try_register(
     // no replica has lost records since. A log that is not recovered yet takes its end offset from the
     // checkpoint, and so reuses no offset even if it proves corrupt.
     let are_all_complete =
-        ReplicaWithdrawal::due(id, &plan.remembered.incarnation, &registration.custody).is_none();
+        ReplicaWithdrawal::due(id, &plan.remembered.incarnation, &registration.inventory).is_none();
     if are_all_complete {
         registration.continued_epoch = plan.continued_epoch;
     }
@@ -340,12 +340,12 @@ async fn try_register(
     // with that replica is back, make the replica electable, even while other directories of that run are
     // still missing.
     let incarnation = succession.incarnation();
-    replaced_directory::reclaim(registry, &metadata.view(), id, incarnation, &registration.custody).await?;
+    replaced_directory::reclaim(registry, &metadata.view(), id, incarnation, &registration.inventory).await?;
     // The incomplete replicas have now been withdrawn from their ISRs in the registry, so remove each
     // directory's marker file that says that its logs may have lost records. After a crash before this point,
     // the next start just repeats the withdrawal.
     dirs.open.iter().try_for_each(|dir| dir.clear_suspicion())?;
-    registration.custody.settle();
+    registration.inventory.settle();
     if registration.continued_epoch.take().is_some() {
         tracing::info!("the last stop was clean; the partitions keep their leader epochs");
     }
@@ -401,12 +401,12 @@ async fn broker_id(
 
 /// Lists the logs in all directories, with their condition. `metadata` is given if the recovery of some logs
 /// was deferred. Those of them whose replicas could be elected are then recovered first.
-async fn custody(
+async fn inventory(
     succession: &IncarnationChange,
     dirs: &LogDirs,
     metadata: Option<&Metadata>,
 ) -> Result<ReplicaInventory, BrokerError> {
-    let Some(metadata) = metadata else { return Ok(succession.custody(dirs)) };
+    let Some(metadata) = metadata else { return Ok(succession.inventory(dirs)) };
     let id = succession.identities[0].broker_id;
     for dir in &dirs.open {
         recover_contested(dir, metadata, id).await?;
@@ -414,14 +414,14 @@ async fn custody(
 
     // A log that could be elected in place of another replica, but is still not recovered, may prove corrupt
     // later. Mark it as corrupt now, so that it leaves the ISR.
-    let mut custody = succession.custody(dirs);
+    let mut inventory = succession.inventory(dirs);
     let view = metadata.view();
-    for (dir, holding) in dirs.open.iter().zip(&mut custody.holdings) {
+    for (dir, holding) in dirs.open.iter().zip(&mut inventory.holdings) {
         for key in deferred_logs::contested(dir, &view, id) {
             holding.mark_unsound(&view.names[&key.0], key, LogCondition::Corrupt);
         }
     }
-    Ok(custody)
+    Ok(inventory)
 }
 
 /// After the registration, writes `age.json` to each log directory, with the name of the new incarnation
@@ -486,7 +486,7 @@ fn registration(start: &StartupContext<'_>, identity: DirectoryIdentity) -> Brok
         has_tier_store: options.tier.is_some(),
         ignores_case: false,
         identity,
-        custody: ReplicaInventory::default(),
+        inventory: ReplicaInventory::default(),
         continued_epoch: None,
         endpoints,
         trust: start.trust.clone(),

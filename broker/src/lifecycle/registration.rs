@@ -38,7 +38,7 @@ pub struct BrokerRegistrant {
     /// The identity of the first log directory: the broker id, the cluster id, and the names of the broker's
     /// incarnations (registered runs). The last name is that of the current run.
     pub identity: DirectoryIdentity,
-    pub(super) custody: ReplicaInventory,
+    pub(super) inventory: ReplicaInventory,
     /// After a clean stop of the cluster's only server: the broker epoch whose partition leaderships this
     /// start keeps without elections. Cleared after the first registration, so a later session needs
     /// elections.
@@ -133,7 +133,7 @@ impl BrokerRegistrant {
             // If this session holds the id, an earlier attempt succeeded, and only its response was lost.
             Some(holder) => (holder.session == session).then_some(holder.epoch),
             None => {
-                let count = match ReplicaWithdrawal::due(id, &number.life, &self.custody) {
+                let count = match ReplicaWithdrawal::due(id, &number.life, &self.inventory) {
                     Some(withdrawal) => replaced_directory::withdraw(registry, &number, &withdrawal).await?,
                     None => Some(number.lives),
                 };
@@ -158,7 +158,7 @@ impl BrokerRegistrant {
             .with_features(self.ignores_case.then_some((crate::features::IGNORES_CASE, 1)).as_slice())
             .with_topic_defaults(self.topic_defaults.clone())
             .with_continued_epoch(self.continued_epoch)
-            .with_lives(&self.custody.whole_incarnations());
+            .with_lives(&self.inventory.whole_incarnations());
         match &self.replication {
             Some((host, port)) => record.with_replication(host, *port),
             None => record,

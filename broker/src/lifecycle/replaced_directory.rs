@@ -48,19 +48,19 @@ const LOGGED_MAX: usize = 20;
 pub struct ReplicaWithdrawal<'a> {
     me: BrokerId,
     last_incarnation: &'a str,
-    custody: &'a ReplicaInventory,
+    inventory: &'a ReplicaInventory,
     /// The topics that may have incomplete replicas; `None` for all topics.
     topics: Option<BTreeSet<TopicName>>,
 }
 
 impl<'a> ReplicaWithdrawal<'a> {
     /// Returns the withdrawal from ISRs that the broker `me` must make before registering. `None` if
-    /// `custody`, the inventory of its logs, shows that each replica has all the records from
+    /// the `inventory` of its logs shows that each replica has all the records from
     /// `last_incarnation`, the broker's last registered run.
-    pub fn due(me: BrokerId, last_incarnation: &'a str, custody: &'a ReplicaInventory) -> Option<Self> {
-        let topics = custody.unconfirmed_topics(last_incarnation);
+    pub fn due(me: BrokerId, last_incarnation: &'a str, inventory: &'a ReplicaInventory) -> Option<Self> {
+        let topics = inventory.unconfirmed_topics(last_incarnation);
         let is_due = topics.as_ref().is_none_or(|topics| !topics.is_empty());
-        is_due.then_some(Self { me, last_incarnation, custody, topics })
+        is_due.then_some(Self { me, last_incarnation, inventory, topics })
     }
 
     /// The state of the partition `key` after this broker has withdrawn its replica, if that may lack
@@ -73,7 +73,7 @@ impl<'a> ReplicaWithdrawal<'a> {
         is_alive: &dyn Fn(BrokerId) -> bool,
     ) -> Option<PartitionState> {
         let needed = state.awaited.get(&self.me).map_or(self.last_incarnation, String::as_str);
-        let next = match self.custody.verdict(needed, key) {
+        let next = match self.inventory.verdict(needed, key) {
             ReplicaCompleteness::Absent if !Bug::TrustsAnyDirectory.is_planted() => {
                 self.without_replica(state, needed, is_alive)
             }
@@ -83,11 +83,11 @@ impl<'a> ReplicaWithdrawal<'a> {
             _ => None,
         };
 
-        if !self.custody.is_registry_behind {
+        if !self.inventory.is_registry_behind {
             return next;
         }
 
-        let Some(own_epoch) = self.custody.latest_epoch(key) else { return next };
+        let Some(own_epoch) = self.inventory.latest_epoch(key) else { return next };
         let mut next = next.unwrap_or_else(|| state.clone());
         next.leader_epoch =
             LeaderEpoch::new(own_epoch.max(next.leader_epoch).raw().saturating_add(EPOCH_GAP));
@@ -104,7 +104,7 @@ impl<'a> ReplicaWithdrawal<'a> {
         needed: &str,
         is_alive: &dyn Fn(BrokerId) -> bool,
     ) -> Option<PartitionState> {
-        if !self.custody.is_registry_behind {
+        if !self.inventory.is_registry_behind {
             return election::disown(state, self.me, needed, is_alive);
         }
 
@@ -132,7 +132,7 @@ pub(super) async fn withdraw(
     withdrawal: &ReplicaWithdrawal<'_>,
 ) -> Result<Option<i32>, RegistryError> {
     debug_assert!(number.holder.is_none(), "a registered broker is disowned");
-    let ReplicaWithdrawal { me, last_incarnation, custody, topics } = withdrawal;
+    let ReplicaWithdrawal { me, last_incarnation, inventory, topics } = withdrawal;
 
     // First raise the id's registration count, which a leader's write checks when it adds this broker to an
     // ISR. Otherwise a write that is still under way from the broker's previous run could add the broker
@@ -144,13 +144,13 @@ pub(super) async fn withdraw(
         Some(topics) => topics.clone(),
         None => registry.topic_names().await?.into_iter().collect(),
     };
-    let is_absent = |awaited: &str, key| custody.verdict(awaited, key) == ReplicaCompleteness::Absent;
+    let is_absent = |awaited: &str, key| inventory.verdict(awaited, key) == ReplicaCompleteness::Absent;
     let rewriting = rewrite(registry, *me, names, &vacant, is_absent, |key, state, is_alive| {
         withdrawal.next_state(key, state, is_alive)
     });
     let Some(departures) = rewriting.await? else { return Ok(None) };
 
-    let is_replaced = custody.is_registry_behind || !custody.is_whole(last_incarnation);
+    let is_replaced = inventory.is_registry_behind || !inventory.is_whole(last_incarnation);
     departures.log(*me, is_replaced);
     Ok(Some(count))
 }
@@ -166,11 +166,11 @@ pub(super) async fn reclaim(
     view: &ClusterView,
     me: BrokerId,
     incarnation: &str,
-    custody: &ReplicaInventory,
+    inventory: &ReplicaInventory,
 ) -> Result<(), RegistryError> {
     let is_back = |awaited: Option<&String>, key| {
         awaited.is_some_and(|awaited| {
-            !custody.is_whole(awaited) && custody.verdict(awaited, key) != ReplicaCompleteness::Absent
+            !inventory.is_whole(awaited) && inventory.verdict(awaited, key) != ReplicaCompleteness::Absent
         })
     };
 

@@ -13,7 +13,7 @@
 //! | `history` | samples on disk |
 //!
 //! Consumer lag needs the end offsets of other brokers, so the binary measures the lag as a Kafka client and
-//! passes it to [`Collector::sample`].
+//! passes it to [`StatsCollector::sample`].
 
 pub(crate) mod clients;
 mod history;
@@ -104,7 +104,7 @@ impl LagHistory {
 }
 
 /// Collects this broker's statistics, samples them periodically, and answers queries for them.
-pub struct Collector {
+pub struct StatsCollector {
     pub(crate) clients: ConnectedClients,
     pub(crate) refused: RefusedClients,
     /// The metrics that clients push.
@@ -127,7 +127,7 @@ pub struct Collector {
     history: Mutex<history::HistoryWriter>,
 }
 
-impl Collector {
+impl StatsCollector {
     pub(crate) fn new(
         registry: Registry,
         table: Arc<ReplicaManager>,

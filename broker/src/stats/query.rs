@@ -14,7 +14,7 @@ use loggos_protocol::ids::{BrokerId, GroupId, Offset, TopicPartition};
 use loggos_protocol::kafka::strays::StraySummary;
 use loggos_registry::clock;
 
-use super::{Collector, LagHistory, history, shares, strays};
+use super::{LagHistory, StatsCollector, history, shares, strays};
 use crate::config::TopicConfig;
 
 /// The most history series in one query, because each series costs a pass over the history.
@@ -26,7 +26,7 @@ const FETCHERS_MAX: usize = 8;
 
 pub(crate) type MayDescribe = Box<dyn Fn(Resource<'_>) -> bool + Send + Sync>;
 
-impl Collector {
+impl StatsCollector {
     pub(crate) async fn query_facts(self: Arc<Self>, query: Query, may: MayDescribe) -> Facts {
         let mut facts = self.overview(&query, &may);
         for id in query.groups.iter().take(ITEMS_MAX).filter(|id| may(Resource::group(id.as_str()))) {

@@ -34,16 +34,16 @@ type FencedEnds = BTreeMap<TopicId, BTreeMap<PartitionId, Offset>>;
 
 /// The backup snapshot that is taken before a request deletes tiered topics, and for which of those topics it
 /// is known to have every record.
-pub struct DeletionSnapshot<'a> {
+pub struct TopicDeletionFence<'a> {
     tier: &'a RemoteLogManager,
-    safeguard: PreDeletionSnapshot,
+    snapshot: PreDeletionSnapshot,
     /// The topics whose logs have not grown since the snapshot was requested.
     confirmed: BTreeSet<TopicId>,
     /// Until when a deletion can rely on the replicas still refusing appends.
     fenced_until: Instant,
 }
 
-impl<'a> DeletionSnapshot<'a> {
+impl<'a> TopicDeletionFence<'a> {
     /// Makes the replicas of the `topics` refuse appends, and waits for a backup snapshot. Call this only
     /// after the topics' deletion has passed every check.
     pub async fn take(
@@ -56,10 +56,10 @@ impl<'a> DeletionSnapshot<'a> {
         let mut before = fence(&mut peers, metadata, &ids).await;
 
         let deadline = Instant::now() + SNAPSHOT_TIMEOUT;
-        let safeguard = tier.snapshot_before_deletion(&names, SNAPSHOT_TIMEOUT).await;
-        let mut taken = Self { tier, safeguard, confirmed: BTreeSet::new(), fenced_until: Instant::now() };
+        let snapshot = tier.snapshot_before_deletion(&names, SNAPSHOT_TIMEOUT).await;
+        let mut taken = Self { tier, snapshot, confirmed: BTreeSet::new(), fenced_until: Instant::now() };
 
-        while taken.safeguard.has_snapshot() {
+        while taken.snapshot.has_snapshot() {
             taken.fenced_until = Instant::now() + FENCE_LEASE - LEASE_MARGIN;
             let after = fence(&mut peers, metadata, &ids).await;
             taken.confirmed = after.keys().copied().filter(|id| before.get(id) == after.get(id)).collect();
@@ -74,7 +74,7 @@ impl<'a> DeletionSnapshot<'a> {
             if !again.has_snapshot() {
                 break;
             }
-            taken.safeguard = again;
+            taken.snapshot = again;
             before = after;
         }
 
@@ -97,7 +97,7 @@ impl<'a> DeletionSnapshot<'a> {
             self.note(&[(name.clone(), id)]).await;
         }
 
-        let mut undo = self.safeguard.undo_of(name);
+        let mut undo = self.snapshot.undo_of(name);
         if let Some(snapshot) = &mut undo.snapshot {
             snapshot.is_exact &= self.confirmed.contains(&id);
         }
@@ -109,7 +109,7 @@ impl<'a> DeletionSnapshot<'a> {
     async fn note(&self, topics: &[(TopicName, TopicId)]) {
         let mut deletions = Vec::new();
         for (name, id) in topics {
-            let last = if !self.safeguard.has_snapshot() {
+            let last = if !self.snapshot.has_snapshot() {
                 LastSnapshot::Missing
             } else if self.confirmed.contains(id) {
                 LastSnapshot::Confirmed

@@ -52,7 +52,7 @@ use crate::partition::{Partition, ReplicaManager};
 use crate::tasks::{self, SupervisedTasks};
 
 pub use backup::{BackupTasks, is_tiered};
-pub use deletion::DeletionSnapshot;
+pub use deletion::TopicDeletionFence;
 pub use fork::{ForkSource, Forker};
 pub use peers::TierPeers;
 pub use pre_deletion_snapshot::{PreDeletionSnapshot, SharedPreDeletionSnapshot, log_undo};

@@ -178,9 +178,9 @@ impl RemoteLogManager {
             return None;
         }
 
-        let safeguard =
+        let snapshot =
             shared.get_or_init(|| self.pin_snapshot(std::slice::from_ref(topic), SNAPSHOT_TIMEOUT));
-        let undo = safeguard.await.undo_of(topic);
+        let undo = snapshot.await.undo_of(topic);
         log_undo(topic, undo, "a change of retention");
         Some(undo)
     }

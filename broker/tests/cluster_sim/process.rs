@@ -280,17 +280,18 @@ impl World {
             return;
         }
 
-        let mut custody =
+        let mut inventory =
             ReplicaInventory { holdings: vec![process.holding.clone()], ..ReplicaInventory::default() };
-        if !self.write_withdrawal(broker, &custody) {
+        if !self.write_withdrawal(broker, &inventory) {
             return;
         }
 
-        let continues = self.continued_epoch(broker, &custody);
+        let continues = self.continued_epoch(broker, &inventory);
         let process = self.running.get_mut(&broker).unwrap();
-        let epoch = self.registry.register(broker, process.session, custody.whole_incarnations(), continues);
-        custody.settle();
-        (process.is_registered, process.holding) = (true, custody.holdings.remove(0));
+        let epoch =
+            self.registry.register(broker, process.session, inventory.whole_incarnations(), continues);
+        inventory.settle();
+        (process.is_registered, process.holding) = (true, inventory.holdings.remove(0));
         let _ = process.table.dir().clear_suspicion();
         process.table.set_epoch(epoch);
         let view = process.view.clone().unwrap_or_else(|| Arc::clone(&self.registry.view));
@@ -298,7 +299,7 @@ impl World {
     }
 
     /// The broker epoch that a registration continues, if its directory has a clean stop.
-    fn continued_epoch(&mut self, broker: BrokerId, custody: &ReplicaInventory) -> Option<BrokerEpoch> {
+    fn continued_epoch(&mut self, broker: BrokerId, inventory: &ReplicaInventory) -> Option<BrokerEpoch> {
         let (stop, stopped) = self.directories.get_mut(&broker).unwrap().clean_stop.take()?;
 
         // For the oracle, this process and the one that has stopped cleanly are one leader.
@@ -310,7 +311,7 @@ impl World {
         }
 
         let (_, incarnation) = self.registry.last_incarnation(broker);
-        if ReplicaWithdrawal::due(broker, &incarnation, custody).is_some() {
+        if ReplicaWithdrawal::due(broker, &incarnation, inventory).is_some() {
             return None;
         }
 
@@ -320,10 +321,10 @@ impl World {
     }
 
     /// Makes the next write of a broker's withdrawal; true once there is none.
-    fn write_withdrawal(&mut self, broker: BrokerId, custody: &ReplicaInventory) -> bool {
+    fn write_withdrawal(&mut self, broker: BrokerId, inventory: &ReplicaInventory) -> bool {
         let (version, incarnation) = self.registry.last_incarnation(broker);
         let process = self.running.get_mut(&broker).unwrap();
-        let Some(withdrawal) = ReplicaWithdrawal::due(broker, &incarnation, custody) else {
+        let Some(withdrawal) = ReplicaWithdrawal::due(broker, &incarnation, inventory) else {
             return true;
         };
         if process.withdrawn == Some(version) {

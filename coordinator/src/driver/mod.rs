@@ -56,7 +56,7 @@ use loggos_protocol::zookeeper::ConnectRequest;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::MissedTickBehavior;
 
-use crate::client_log::ClientLog;
+use crate::client_log::ClientProblemLogger;
 use crate::error::{DriverError, LedgerError, UnusableCause, UnusableMember};
 use crate::ledger::{CALLED, IdentityFile, Ledger, SUPERSEDED};
 use crate::metrics;
@@ -151,7 +151,7 @@ pub(crate) struct DriverParts {
     /// The identity file, if this server is a witness (a voter without a tree). A witness has no snapshots,
     /// so it stores the membership in that file.
     pub stateless: Option<IdentityFile>,
-    pub client_log: ClientLog,
+    pub client_log: ClientProblemLogger,
 }
 
 /// The channels from which the server's main loop (the driver) takes its inputs.

@@ -25,7 +25,7 @@ use super::handshake::{
     HostResolution, PeerChannel, PeerHello, PeerRequest, PeerResponse, PeerWelcome, SeedId, ServerInfo,
 };
 use super::notice::PeerNotice;
-use crate::client_log::{ClientLog, ClientProblem};
+use crate::client_log::{ClientProblem, ClientProblemLogger};
 use crate::config::descriptor_limit;
 use crate::paxos::codec::decode_envelope;
 use crate::paxos::event::ServerIdentity;
@@ -84,7 +84,7 @@ pub(crate) struct PeerListenerContext {
     /// Changes when the server copies an imported tree, and when it becomes a member.
     pub state: RwLock<ListenerState>,
     pub exchange: Arc<SecretExchange>,
-    pub log: ClientLog,
+    pub log: ClientProblemLogger,
     pub calls: Arc<PeerContacts>,
 }
 

@@ -23,7 +23,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
 use super::admission::ClientPortPermit;
-use crate::client_log::{ClientLog, ClientProblem};
+use crate::client_log::{ClientProblem, ClientProblemLogger};
 use crate::driver::DriverInput;
 use crate::tls;
 use crate::watches::ConnectionId;
@@ -66,7 +66,7 @@ pub(crate) struct ClientConnectionSettings {
     /// The total bytes that are queued for all clients, and not sent yet.
     pub unsent: UnsentBytes,
     /// Logs why a connection ended.
-    pub client_log: ClientLog,
+    pub client_log: ClientProblemLogger,
     /// Decides who may connect.
     pub trust: Trust,
 }
@@ -176,7 +176,7 @@ pub(super) async fn serve(
     let _ = sender.await;
 }
 
-fn report_end(log: &ClientLog, peer: SocketAddr, ended: Result<(), End>, outbox: &ClientOutbox) {
+fn report_end(log: &ClientProblemLogger, peer: SocketAddr, ended: Result<(), End>, outbox: &ClientOutbox) {
     match ended {
         Ok(()) => {}
         Err(End::Closed(error)) => tracing::debug!(%peer, %error, "a client's connection broke"),

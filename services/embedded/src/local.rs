@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::{Arc, Weak};
 
 use axum::http::Extensions;
-use loggos_broker::stats::Collector;
+use loggos_broker::stats::StatsCollector;
 use loggos_broker::{BrokerHandle, Dialer, delegation, security};
 use loggos_client::{Cluster, ClusterConfig};
 use loggos_console::{Backend, BrokerStopping, Console, Ensemble, Policy, User, cluster_config, routes};
@@ -27,7 +27,7 @@ use crate::schema_validation::Validator;
 struct Local {
     id: BrokerId,
     address: SocketAddr,
-    facts: Arc<Collector>,
+    facts: Arc<StatsCollector>,
     sampler: Sampler,
     dialer: Dialer,
     security: Arc<security::Security>,

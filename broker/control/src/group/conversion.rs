@@ -13,10 +13,10 @@ use loggos_protocol::kafka::error_code::ErrorCode;
 
 use super::assignor::{AssignableTopics, TopicIdPartitionSet};
 use super::classic::member::ClassicMember;
-use super::classic::state::{ClassicPhase, ClassicState};
+use super::classic::state::{ClassicGroupState, ClassicPhase};
 use super::config::{AllowedMigrations, ClassicLimits, ConsumerLimits, GroupConfig};
 use super::consumer::member::{ClassicMemberMetadata, ConsumerMember, ConsumerMemberState, MemberProfile};
-use super::consumer::state::ConsumerState;
+use super::consumer::state::ConsumerGroupState;
 use super::event::{
     CallingMember, GroupAction, GroupReply, JoinGroupParams, JoinGroupResult, LEAVING_STATIC, MemberIdentity,
     MemberInfo, SyncGroupParams, UpgradeError,
@@ -31,7 +31,7 @@ const COOPERATIVE_STICKY: &str = "cooperative-sticky";
 /// the same fields.
 const ASSIGNMENT_VERSION_MAX: i16 = 3;
 
-impl ConsumerState {
+impl ConsumerGroupState {
     pub(super) fn classic_join(
         &mut self,
         now: Instant,
@@ -223,7 +223,7 @@ impl ConsumerState {
 
     /// The classic group that this consumer group becomes once only classic members are left; `None` if it
     /// can't be downgraded. The new group starts in a rebalance, so the members must rejoin.
-    pub(super) fn downgraded(&self, now: Instant, limits: &ClassicLimits) -> Option<ClassicState> {
+    pub(super) fn downgraded(&self, now: Instant, limits: &ClassicLimits) -> Option<ClassicGroupState> {
         if self.members.is_empty() || self.members.len() > limits.members {
             return None;
         }
@@ -231,7 +231,7 @@ impl ConsumerState {
             return None;
         }
 
-        let mut state = ClassicState::new(limits.clone());
+        let mut state = ClassicGroupState::new(limits.clone());
         state.generation = Generation::new(self.epoch);
         state.protocol_type = Some(CONSUMER.to_owned());
         if self.has_released() {
@@ -271,7 +271,7 @@ impl ConsumerState {
     /// Converts a classic group to a consumer group; `None` unless all its members are consumers. Members
     /// that waited for a rebalance must rejoin.
     pub(super) fn upgraded(
-        state: &mut ClassicState,
+        state: &mut ClassicGroupState,
         limits: ConsumerLimits,
         topics: Arc<AssignableTopics>,
         now: Instant,
@@ -332,7 +332,10 @@ impl ConsumerState {
 }
 
 /// Checks that a classic group can become a consumer group.
-pub(super) fn check_upgrade(state: &ClassicState, migration: AllowedMigrations) -> Result<(), UpgradeError> {
+pub(super) fn check_upgrade(
+    state: &ClassicGroupState,
+    migration: AllowedMigrations,
+) -> Result<(), UpgradeError> {
     let is_consumer = |member: &ClassicMember| subscription_of(&member.info).is_some();
     if state.phase() == ClassicPhase::Empty {
         Ok(())

@@ -6,7 +6,7 @@ use std::time::Instant;
 use loggos_protocol::ids::MemberId;
 
 use super::classic::member::ClassicMember;
-use super::classic::state::{ClassicPhase, ClassicState};
+use super::classic::state::{ClassicGroupState, ClassicPhase};
 use super::consumer::member::{ConsumerMember, ConsumerMemberState};
 use super::event::MemberInfo;
 use super::machine::GroupStateMachine;
@@ -89,7 +89,7 @@ impl GroupStateMachine {
     }
 }
 
-fn classic<'a>(state: &ClassicState, member: &'a ClassicMember, now: Instant) -> Option<LateMember<'a>> {
+fn classic<'a>(state: &ClassicGroupState, member: &'a ClassicMember, now: Instant) -> Option<LateMember<'a>> {
     let omission = match state.phase {
         _ if member.is_expired(now) => MissedStep::Heartbeat,
         ClassicPhase::PreparingRebalance if member.joining.is_none() => MissedStep::Join,

@@ -9,46 +9,46 @@ use loggos_protocol::ids::{Generation, MemberId, TopicName};
 use loggos_protocol::kafka::consumer_protocol;
 use loggos_protocol::kafka::error_code::ErrorCode;
 
-use super::classic::state::{ClassicPhase, ClassicState};
+use super::classic::state::{ClassicGroupState, ClassicPhase};
 use super::config::GroupConfig;
 use super::consumer;
 use super::consumer::member::ConsumerMember;
-use super::consumer::state::ConsumerState;
+use super::consumer::state::ConsumerGroupState;
 use super::conversion::{by_topic_name, check_upgrade};
 use super::event::{CallingMember, GroupAction, GroupEvent, GroupReply, INITIAL_EPOCH, JOINING};
 use super::record::{CONSUMER, HeadRecord, Kind, MemberRecord};
-use super::share_membership::state::{SHARE, ShareState};
-use super::streams::{STREAMS, StreamsState};
+use super::share_membership::state::{SHARE, ShareGroupState};
+use super::streams::{STREAMS, StreamsGroupState};
 use crate::group::TopicNamePartition;
 
 /// The state machine of a group of any type.
 #[derive(Clone, Debug)]
 pub enum GroupStateMachine {
     /// A classic group: the leader among the members assigns the partitions.
-    Classic(ClassicState),
+    Classic(ClassicGroupState),
     /// A consumer group (KIP-848): the broker assigns the partitions.
-    Consumer(ConsumerState),
+    Consumer(ConsumerGroupState),
     /// A share group (KIP-932): the broker assigns each partition to several members.
-    Share(ShareState),
+    Share(ShareGroupState),
     /// A streams group (KIP-1071): the broker assigns the tasks of Kafka Streams.
-    Streams(StreamsState),
+    Streams(StreamsGroupState),
 }
 
 impl GroupStateMachine {
     pub fn new(config: &GroupConfig) -> Self {
-        Self::Classic(ClassicState::new(config.classic.clone()))
+        Self::Classic(ClassicGroupState::new(config.classic.clone()))
     }
 
     pub fn restore(config: &GroupConfig, head: HeadRecord, members: Vec<MemberRecord>, now: Instant) -> Self {
         match head.kind {
             // A streams group gets here only if the registry has no topology for it; otherwise the caller
-            // uses `StreamsState::restore`. Such a group is restored as an empty classic group, and its
+            // uses `StreamsGroupState::restore`. Such a group is restored as an empty classic group, and its
             // members rejoin.
             Kind::Classic | Kind::Streams => {
-                Self::Classic(ClassicState::restore(config.classic.clone(), head, members, now))
+                Self::Classic(ClassicGroupState::restore(config.classic.clone(), head, members, now))
             }
             Kind::Consumer => Self::Consumer(consumer::record::restore(config, &head, members, now)),
-            Kind::Share => Self::Share(ShareState::restore(&head, members, now)),
+            Kind::Share => Self::Share(ShareGroupState::restore(&head, members, now)),
         }
     }
 
@@ -110,13 +110,13 @@ impl GroupStateMachine {
             (Self::Classic(state), GroupEvent::ConsumerHeartbeat(beat, _)) if beat.epoch == JOINING => {
                 let limits = config.consumer.clone();
                 let topics = Arc::clone(&config.topics);
-                if let Some(group) = ConsumerState::upgraded(state, limits, topics, now, actions) {
+                if let Some(group) = ConsumerGroupState::upgraded(state, limits, topics, now, actions) {
                     *self = Self::Consumer(group);
                 }
             }
             (Self::Consumer(group), GroupEvent::Join(..)) if group.members.is_empty() => {
                 group.reject_new_members(actions);
-                let mut state = ClassicState::new(config.classic.clone());
+                let mut state = ClassicGroupState::new(config.classic.clone());
                 state.generation = Generation::new(group.epoch);
                 state.dirty.extend(group.members.dirty.iter().cloned());
                 *self = Self::Classic(state);
@@ -125,12 +125,12 @@ impl GroupStateMachine {
                 if state.phase() == ClassicPhase::Empty =>
             {
                 let Some(topology) = &beat.topology else { return };
-                let mut group = StreamsState::new(config, state.generation.raw(), Arc::clone(topology));
+                let mut group = StreamsGroupState::new(config, state.generation.raw(), Arc::clone(topology));
                 group.members.dirty.append(&mut state.dirty);
                 *self = Self::Streams(group);
             }
             (Self::Streams(group), GroupEvent::Join(..)) if group.members.is_empty() => {
-                let mut state = ClassicState::new(config.classic.clone());
+                let mut state = ClassicGroupState::new(config.classic.clone());
                 state.generation = group.head().generation;
                 *self = Self::Classic(state);
             }
@@ -317,7 +317,7 @@ impl GroupStateMachine {
 }
 
 fn owned_by<'a>(
-    state: &ConsumerState,
+    state: &ConsumerGroupState,
     member: &'a ConsumerMember,
 ) -> (&'a MemberId, consumer_protocol::Partitions) {
     (&member.id, by_topic_name(&member.holds().copied().collect(), &state.topics))
@@ -336,7 +336,7 @@ fn by_partition<'a>(
 }
 
 fn consumer_step(
-    state: &mut ConsumerState,
+    state: &mut ConsumerGroupState,
     now: Instant,
     config: &GroupConfig,
     event: GroupEvent,

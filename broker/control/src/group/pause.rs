@@ -11,8 +11,8 @@ use loggos_protocol::ids::MemberId;
 use loggos_protocol::kafka::consumer_protocol::{self, Partitions};
 
 use super::classic::member::ClassicMember;
-use super::classic::state::{ClassicPhase, ClassicState};
-use super::consumer::state::ConsumerState;
+use super::classic::state::{ClassicGroupState, ClassicPhase};
+use super::consumer::state::ConsumerGroupState;
 use super::event::{GroupAction, LEAVING_STATIC, MemberInfo};
 use super::machine::GroupStateMachine;
 use super::record::{CONSUMER, HeadRecord, Kind, PauseStage};
@@ -147,7 +147,7 @@ impl GroupStateMachine {
     }
 }
 
-impl ClassicState {
+impl ClassicGroupState {
     fn can_pause(&self) -> bool {
         let protocol_type = self.protocol_type().unwrap_or_default();
         PauseObstacle::of_classic(protocol_type, self.protocol(), self.has_user_data).is_none()
@@ -220,7 +220,7 @@ impl ClassicState {
     }
 }
 
-impl ConsumerState {
+impl ConsumerGroupState {
     fn follow_pause(&mut self, is_paused: bool) {
         let have_resumed = || self.members().all(|member| member.epoch == self.assignment_epoch);
         let stage = match self.pause {

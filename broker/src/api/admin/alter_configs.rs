@@ -39,7 +39,7 @@ impl AuditedRequest for AlterConfigsRequest {
 
 pub(crate) async fn handle(context: &RequestContext, request: AlterConfigsRequest) -> AlterConfigsResponse {
     let all = Vec::from_iter(request.resources.iter().map(as_sets));
-    let safeguard = SharedPreDeletionSnapshot::new();
+    let snapshot = SharedPreDeletionSnapshot::new();
     let mut responses = Vec::new();
     for (resource, sets) in request.resources.iter().zip(&all) {
         let replaced = async {
@@ -47,7 +47,7 @@ pub(crate) async fn handle(context: &RequestContext, request: AlterConfigsReques
             let entity = entity(context, resource.resource_type, &resource.resource_name).await?;
             let configs = entity.of().change(Configs::new(), sets.iter().copied())?;
             let replace = |before: Configs| Ok(keeping_protection(&before, configs.clone()));
-            context.change_configs(&entity, replace, &[], request.validate_only, &safeguard).await.map(drop)
+            context.change_configs(&entity, replace, &[], request.validate_only, &snapshot).await.map(drop)
         };
         responses.push(result_for(resource, replaced.await));
     }

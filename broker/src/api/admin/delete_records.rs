@@ -81,7 +81,7 @@ pub(crate) async fn handle(
         tiered.push(names::topic(&topic.name));
     }
 
-    let safeguard = if tiered.is_empty() {
+    let snapshot = if tiered.is_empty() {
         PreDeletionSnapshot::default()
     } else {
         // Wait for a backup snapshot from which the records can be restored, but only for half the timeout.
@@ -89,14 +89,14 @@ pub(crate) async fn handle(
         context.tier.pin_snapshot(&tiered, timeout / 2).await
     };
     for topic in &tiered {
-        log_undo(topic, safeguard.undo_of(topic), "a deletion of records");
+        log_undo(topic, snapshot.undo_of(topic), "a deletion of records");
     }
 
     // Run the deletions on a blocking thread, because each waits for the disk.
     let context = Arc::clone(&context.broker);
     let work = move || {
         let topics = request.topics.into_iter().map(|topic| {
-            let undo = safeguard.undo_of(&names::topic(&topic.name));
+            let undo = snapshot.undo_of(&names::topic(&topic.name));
             let deleted: Vec<_> =
                 topic.partitions.iter().map(|requested| delete(&context, &topic, requested, undo)).collect();
             (topic, deleted)

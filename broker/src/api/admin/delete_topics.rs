@@ -14,7 +14,7 @@ use crate::api::results::{ApiError, WithError};
 use crate::api::{RequestContext, admin_timeout, names, no_topic};
 use crate::controller::{AdminError, schemas};
 use crate::offsets_topic;
-use crate::tier_tasks::{DeletionSnapshot, TierPeers, is_tiered};
+use crate::tier_tasks::{TierPeers, TopicDeletionFence, is_tiered};
 
 pub(crate) fn guard(
     request: &mut DeleteTopicsRequest,
@@ -92,7 +92,7 @@ pub(crate) async fn handle(context: &RequestContext, request: DeleteTopicsReques
     let mut snapshot = None;
     if !tiered.is_empty() {
         let peers = TierPeers::new(context.me, &context.tier_reporter, &context.dialer);
-        snapshot = Some(DeletionSnapshot::take(&context.tier, peers, &context.metadata, &tiered).await);
+        snapshot = Some(TopicDeletionFence::take(&context.tier, peers, &context.metadata, &tiered).await);
     }
 
     let mut results = Vec::with_capacity(requested.len());

@@ -97,10 +97,10 @@ pub(crate) async fn handle(
     context: &RequestContext,
     request: IncrementalAlterConfigsRequest,
 ) -> IncrementalAlterConfigsResponse {
-    let safeguard = SharedPreDeletionSnapshot::new();
+    let snapshot = SharedPreDeletionSnapshot::new();
     let mut responses = Vec::with_capacity(request.resources.len());
     for resource in &request.resources {
-        let altered = alter(context, &request, resource, &safeguard).await;
+        let altered = alter(context, &request, resource, &snapshot).await;
         let undo = altered.as_ref().ok().copied().flatten();
 
         let mut result = result_for(resource, altered.map(drop));
@@ -123,7 +123,7 @@ async fn alter(
     context: &BrokerContext,
     request: &IncrementalAlterConfigsRequest,
     resource: &AlterConfigsResource,
-    safeguard: &SharedPreDeletionSnapshot,
+    snapshot: &SharedPreDeletionSnapshot,
 ) -> Result<Option<Undo>, AdminError> {
     let changes = changes(&request.resources, resource)?;
     let validate_only = request.validate_only;
@@ -141,7 +141,7 @@ async fn alter(
     let change = |configs| Ok(of.change(configs, changes.iter().copied())?);
     let deletions = changes.iter().filter(|(_, change)| matches!(change, Change::Delete));
     let deleted: Vec<&str> = deletions.map(|(name, _)| *name).collect();
-    context.change_configs(&entity, change, &deleted, validate_only, safeguard).await
+    context.change_configs(&entity, change, &deleted, validate_only, snapshot).await
 }
 
 fn change(config: &AlterableConfig) -> Result<(&str, Change<'_>), AdminError> {

@@ -10,7 +10,7 @@ use crate::api::guard::{AuthorizationResult, RequestAuthorizer};
 use crate::api::{RequestContext, names, operations};
 use crate::group::assignor::{AssignableTopics, TopicIdPartitionSet};
 use crate::group::consumer::member::ConsumerMember;
-use crate::group::consumer::state::ConsumerState;
+use crate::group::consumer::state::ConsumerGroupState;
 use crate::group::machine::GroupStateMachine;
 
 /// The first version with the member type.
@@ -49,7 +49,7 @@ pub(crate) async fn handle(
     ConsumerGroupDescribeResponse::default().with_groups(groups.await)
 }
 
-fn describe(group: DescribedGroup, state: &ConsumerState, version: i16) -> DescribedGroup {
+fn describe(group: DescribedGroup, state: &ConsumerGroupState, version: i16) -> DescribedGroup {
     let members = state.members().map(|member| describe_member(state, member, version));
     group
         .with_group_state(names::text(state.phase()))
@@ -59,7 +59,7 @@ fn describe(group: DescribedGroup, state: &ConsumerState, version: i16) -> Descr
         .with_members(members.collect())
 }
 
-fn describe_member(state: &ConsumerState, member: &ConsumerMember, version: i16) -> Member {
+fn describe_member(state: &ConsumerGroupState, member: &ConsumerMember, version: i16) -> Member {
     let profile = &member.profile;
     let target = state.target.get(&member.id).cloned().unwrap_or_default();
     let described = Member::default()

@@ -16,7 +16,7 @@ use loggos_protocol::tiering::Tagged;
 
 use crate::api::guard::{AuthorizationResult, RequestAuthorizer, restrict, take_denied};
 use crate::api::{RequestContext, names, operations};
-use crate::group::classic::state::{ClassicPhase, ClassicState};
+use crate::group::classic::state::{ClassicGroupState, ClassicPhase};
 use crate::group::machine::GroupStateMachine;
 
 /// The first version with `group_instance_id`.
@@ -106,7 +106,7 @@ fn not_found(group: DescribedGroup, version: i16, message: String) -> DescribedG
     group.with_error_code(ErrorCode::GROUP_ID_NOT_FOUND.raw()).with_error_message(Some(names::text(&message)))
 }
 
-fn describe(group: DescribedGroup, state: &ClassicState, version: i16) -> DescribedGroup {
+fn describe(group: DescribedGroup, state: &ClassicGroupState, version: i16) -> DescribedGroup {
     let is_stable = state.phase() == ClassicPhase::Stable;
     let protocol = if is_stable { state.protocol().unwrap_or_default().to_owned() } else { String::new() };
     let members = state.members().map(|member| {

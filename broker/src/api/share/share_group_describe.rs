@@ -10,7 +10,7 @@ use crate::api::guard::{AuthorizationResult, RequestAuthorizer};
 use crate::api::{RequestContext, names, operations};
 use crate::group::machine::GroupStateMachine;
 use crate::group::share_membership::ASSIGNOR;
-use crate::group::share_membership::state::{ShareMember, ShareState};
+use crate::group::share_membership::state::{ShareGroupState, ShareMember};
 use crate::metadata::ClusterView;
 
 pub(crate) fn guard(
@@ -45,7 +45,7 @@ pub(crate) async fn handle(
     ShareGroupDescribeResponse::default().with_groups(groups.await)
 }
 
-fn describe(group: DescribedGroup, state: &ShareState, view: &ClusterView) -> DescribedGroup {
+fn describe(group: DescribedGroup, state: &ShareGroupState, view: &ClusterView) -> DescribedGroup {
     group
         .with_group_state(names::text(state.phase()))
         .with_group_epoch(state.epoch)

@@ -437,7 +437,7 @@ fn check_clones(open: &[PlannedDirectory]) -> Result<(), DirectoryError> {
             dir.found.known.as_ref().map_or_else(Incarnations::none, |known| known.incarnations.clone()),
         )
     };
-    let custody =
+    let inventory =
         ReplicaInventory { holdings: open.iter().map(holding).collect(), ..ReplicaInventory::default() };
 
     let twins = open.iter().enumerate().find_map(|(later, dir)| {
@@ -447,7 +447,7 @@ fn check_clones(open: &[PlannedDirectory]) -> Result<(), DirectoryError> {
             later,
         ])
     });
-    match twins.or_else(|| custody.clones()) {
+    match twins.or_else(|| inventory.clones()) {
         Some(pair) => Err(DirectoryError::Clones(pair.map(|dir| open[dir].path.display().to_string()))),
         None => Ok(()),
     }

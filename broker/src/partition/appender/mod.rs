@@ -25,7 +25,7 @@ use super::producer_order::{PartitionOrder, skips_sequences};
 use super::purgatory::{AckCondition, ProduceAck};
 use super::remote_log::RemoteLog;
 use super::replica::LocalReplica;
-use super::replication::LeaderAck;
+use super::replication::AcksOnePolicy;
 use super::transaction_verification::ParkedBatches;
 use crate::log::{Log, LogAppendInfo, LogError, TopicConfig};
 
@@ -239,10 +239,10 @@ impl Appender {
                 Acks::Leader if is_stopping() => Some(AckCondition::Committed),
                 Acks::Leader => match replication.leader_ack(appended.end) {
                     // With `loggos.expose=appended`, `acks=1` is acknowledged at once, without a flush.
-                    LeaderAck::Alone if exposes_appended => None,
-                    LeaderAck::Alone => Some(AckCondition::Flushed),
-                    LeaderAck::Delayed => Some(AckCondition::Released),
-                    LeaderAck::Committed => Some(AckCondition::Committed),
+                    AcksOnePolicy::Alone if exposes_appended => None,
+                    AcksOnePolicy::Alone => Some(AckCondition::Flushed),
+                    AcksOnePolicy::Delayed => Some(AckCondition::Released),
+                    AcksOnePolicy::Committed => Some(AckCondition::Committed),
                 },
             };
             self.replica.progress.add_waiter(replication, goal?, appended.end)

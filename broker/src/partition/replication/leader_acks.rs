@@ -14,7 +14,7 @@ const REPLICAS_FOR_ELECTION: usize = 3;
 
 /// When a batch with `acks=1` is acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LeaderAck {
+pub enum AcksOnePolicy {
     /// Once the leader has flushed the batch.
     Alone,
     /// Once the batch is committed or [released](ReplicationState::release_delayed). All followers in the ISR
@@ -27,18 +27,18 @@ pub enum LeaderAck {
 
 impl ReplicationState {
     /// Decides when the `acks=1` records before `end` are acknowledged, and records the decision.
-    pub fn leader_ack(&mut self, end: Offset) -> LeaderAck {
+    pub fn leader_ack(&mut self, end: Offset) -> AcksOnePolicy {
         debug_assert!(self.leads(), "a follower acknowledges records");
         debug_assert!(end <= self.own_end, "records are acknowledged before their append");
 
         if self.is_handing_over() {
-            LeaderAck::Committed
+            AcksOnePolicy::Committed
         } else if self.may_be_replaced() {
             self.delayed_end = self.delayed_end.max(end);
-            LeaderAck::Delayed
+            AcksOnePolicy::Delayed
         } else {
             self.acknowledge_alone(end);
-            LeaderAck::Alone
+            AcksOnePolicy::Alone
         }
     }
 

@@ -21,7 +21,7 @@ use loggos_protocol::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset};
 use loggos_protocol::registry::record::Elr;
 use loggos_registry::lease::Moment;
 
-pub use leader_acks::LeaderAck;
+pub use leader_acks::AcksOnePolicy;
 
 /// The leader epoch of a new partition. In this epoch the leader's log can't lack committed records: there
 /// was no earlier leader, and a restart of the leader begins a new epoch.

@@ -187,7 +187,7 @@ fn a_leader_whose_followers_are_all_silent_stays_and_keeps_them_in_sync() {
 #[test]
 fn a_former_leader_remembers_what_it_acknowledged_alone() {
     let mut replica = ahead_of_followers(&[1, 2, 3], 2);
-    assert_eq!(replica.leader_ack(Offset::new(12)), LeaderAck::Alone);
+    assert_eq!(replica.leader_ack(Offset::new(12)), AcksOnePolicy::Alone);
 
     replica.set_role(role(3, 4, &[3], 1), AT);
     assert_eq!(replica.acknowledged_alone(), Offset::new(12));
@@ -202,10 +202,10 @@ fn acks_one_waits_only_while_the_isr_has_followers_and_all_are_silent() {
         replica.set_silent(&silent.iter().copied().collect());
         replica.leader_ack(Offset::new(12))
     };
-    assert_eq!(ack(&[1, 2, 3], &[TWO, THREE]), LeaderAck::Delayed);
-    assert_eq!(ack(&[1, 2], &[TWO]), LeaderAck::Delayed);
-    assert_eq!(ack(&[1, 2, 3], &[TWO]), LeaderAck::Alone);
-    assert_eq!(ack(&[1], &[TWO, THREE]), LeaderAck::Alone);
+    assert_eq!(ack(&[1, 2, 3], &[TWO, THREE]), AcksOnePolicy::Delayed);
+    assert_eq!(ack(&[1, 2], &[TWO]), AcksOnePolicy::Delayed);
+    assert_eq!(ack(&[1, 2, 3], &[TWO]), AcksOnePolicy::Alone);
+    assert_eq!(ack(&[1], &[TWO, THREE]), AcksOnePolicy::Alone);
 }
 
 #[test]
@@ -219,10 +219,10 @@ fn acks_one_waits_only_with_three_replicas_of_which_a_move_may_add_one() {
     replica.set_silent(&BTreeSet::from([TWO]));
 
     assert!(replica.set_role(of_two(&[ME, TWO]), AT));
-    assert_eq!(replica.leader_ack(Offset::new(11)), LeaderAck::Alone);
+    assert_eq!(replica.leader_ack(Offset::new(11)), AcksOnePolicy::Alone);
 
     assert!(replica.set_role(of_two(&[ME, TWO, THREE]), AT));
-    assert_eq!(replica.leader_ack(Offset::new(12)), LeaderAck::Delayed);
+    assert_eq!(replica.leader_ack(Offset::new(12)), AcksOnePolicy::Delayed);
 
     // The reassignment that added the third replica is cancelled.
     assert!(replica.set_role(of_two(&[ME, TWO]), AT));
@@ -235,7 +235,7 @@ fn a_delayed_batch_is_released_by_a_follower_that_is_heard_or_has_left_but_not_t
     let released_after = |change: &dyn Fn(&mut ReplicationState)| {
         let mut replica = ahead_of_followers(&[1, 2], 2);
         replica.set_silent(&BTreeSet::from([TWO]));
-        assert_eq!(replica.leader_ack(Offset::new(12)), LeaderAck::Delayed);
+        assert_eq!(replica.leader_ack(Offset::new(12)), AcksOnePolicy::Delayed);
 
         change(&mut replica);
         replica.release_delayed();
@@ -272,7 +272,7 @@ fn handing_over(isr: &[i32], min_in_sync: usize) -> ReplicationState {
     }
     replica.appended(Offset::new(12), AT);
     replica.flushed(Offset::new(12));
-    assert_eq!(replica.leader_ack(Offset::new(12)), LeaderAck::Alone);
+    assert_eq!(replica.leader_ack(Offset::new(12)), AcksOnePolicy::Alone);
 
     replica.set_role(ReplicaRole { successor: Some(TWO), ..role(1, 4, isr, 1) }, AT);
     replica
@@ -282,7 +282,7 @@ fn handing_over(isr: &[i32], min_in_sync: usize) -> ReplicationState {
 fn a_successor_is_elected_once_it_has_what_was_acknowledged_alone_even_if_nothing_commits() {
     for mut replica in [handing_over(&[1, 2, 3], 2), handing_over(&[1, 2], 3)] {
         replica.appended(Offset::new(15), AT);
-        assert_eq!(replica.leader_ack(Offset::new(15)), LeaderAck::Committed);
+        assert_eq!(replica.leader_ack(Offset::new(15)), AcksOnePolicy::Committed);
         fetched(&mut replica, TWO, 11, 1100);
         assert_eq!(
             replica.isr_change(Moment::new(1100), 500, &FailingFollowers::default(), broker_epochs),
@@ -331,7 +331,7 @@ fn a_successor_that_lags_leaves_the_isr_and_is_not_elected() {
     assert_eq!((change.leader, change.isr), (ME, BTreeSet::from([ME])));
 
     replica.set_role(role(1, 4, &[1], 2), AT);
-    assert_eq!(replica.leader_ack(Offset::new(12)), LeaderAck::Alone);
+    assert_eq!(replica.leader_ack(Offset::new(12)), AcksOnePolicy::Alone);
 }
 
 #[test]

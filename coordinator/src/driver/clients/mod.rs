@@ -38,7 +38,7 @@ use loggos_trust::Backoff;
 
 use super::TURN_TIME;
 use super::replica::TreeReplica;
-use crate::client_log::ClientLog;
+use crate::client_log::ClientProblemLogger;
 use crate::metrics;
 use crate::paxos::event::ReadId;
 use crate::paxos::traffic::PAYLOAD_BYTES_MIN;
@@ -127,11 +127,11 @@ pub(super) struct ZkClientConnections {
     /// The start of the last leaderless period that was logged, so that each period is logged once.
     logged_leaderless: Option<Instant>,
     statistics: ServerStats,
-    log: ClientLog,
+    log: ClientProblemLogger,
 }
 
 impl ZkClientConnections {
-    pub fn new(log: ClientLog) -> Self {
+    pub fn new(log: ClientProblemLogger) -> Self {
         Self { log, watches: ZkWatchManager::within(loggos_budget::fitted(usize::MAX, 2)), ..Self::default() }
     }
 

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use loggos_broker::stats::Collector;
+use loggos_broker::stats::StatsCollector;
 use loggos_client::Cluster;
 use loggos_inspect::model::broker::BrokerSummary;
 use loggos_inspect::model::humanize::elapsed_ms;
@@ -37,7 +37,7 @@ impl DiskForecast {
     }
 
     /// Runs until it is dropped. `connect` makes a client with a broker's rights.
-    pub async fn run(&self, broker: BrokerId, facts: &Collector, connect: impl Fn() -> Cluster) {
+    pub async fn run(&self, broker: BrokerId, facts: &StatsCollector, connect: impl Fn() -> Cluster) {
         let mut last_log_bytes: Option<u64> = None;
         loop {
             sleep(INTERVAL).await;

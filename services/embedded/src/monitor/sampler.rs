@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use loggos_broker::stats::{Collector, Lag, PartitionSample};
+use loggos_broker::stats::{Lag, PartitionSample, StatsCollector};
 use loggos_client::Cluster;
 use loggos_inspect::model::group::{Group, PartitionLag};
 use loggos_inspect::{Inspector, Scope, SeenCommits};
@@ -25,7 +25,7 @@ const DRAINED_STRIDE: usize = 4;
 
 pub struct Sampler {
     broker: BrokerId,
-    facts: Arc<Collector>,
+    facts: Arc<StatsCollector>,
     seen: SeenCommits,
     /// The groups' metrics as of the last sample.
     group_metrics: Mutex<String>,
@@ -33,7 +33,7 @@ pub struct Sampler {
 }
 
 impl Sampler {
-    pub fn new(broker: BrokerId, facts: Arc<Collector>) -> Self {
+    pub fn new(broker: BrokerId, facts: Arc<StatsCollector>) -> Self {
         Self {
             broker,
             facts,

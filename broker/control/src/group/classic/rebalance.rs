@@ -9,7 +9,7 @@ use loggos_protocol::kafka::consumer_protocol;
 use loggos_protocol::kafka::error_code::ErrorCode;
 
 use super::member::ClassicMember;
-use super::state::{ClassicPhase, ClassicState};
+use super::state::{ClassicGroupState, ClassicPhase};
 use crate::group::event::{
     GroupAction, GroupReply, GroupRequestId, JoinGroupParams, JoinGroupResult, MemberInfo, SyncGroupParams,
 };
@@ -19,7 +19,7 @@ use crate::group::record::{CONSUMER, GroupRecordChange};
 /// its new id within a round trip, or has discarded the id. The id itself stays valid for a whole session.
 const PENDING_WAIT: Duration = Duration::from_secs(3);
 
-impl ClassicState {
+impl ClassicGroupState {
     pub fn join(
         &mut self,
         now: Instant,

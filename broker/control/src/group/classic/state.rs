@@ -48,7 +48,7 @@ impl ClassicPhase {
 /// The state machine of one classic group, whose leader (a client) assigns the partitions. Holds the group's
 /// members, generation and rebalance phase.
 #[derive(Clone, Debug)]
-pub struct ClassicState {
+pub struct ClassicGroupState {
     pub limits: ClassicLimits,
     pub phase: ClassicPhase,
     pub generation: Generation,
@@ -79,7 +79,7 @@ pub struct ClassicState {
     pub(crate) has_user_data: bool,
 }
 
-impl ClassicState {
+impl ClassicGroupState {
     pub fn new(limits: ClassicLimits) -> Self {
         Self {
             limits,

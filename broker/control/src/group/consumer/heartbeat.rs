@@ -8,7 +8,7 @@ use loggos_protocol::ids::MemberId;
 use loggos_protocol::kafka::error_code::ErrorCode;
 
 use super::member::{ConsumerMember, ConsumerMemberState, MemberProfile};
-use super::state::{ConsumerState, matching};
+use super::state::{ConsumerGroupState, matching};
 use crate::group::assignor::{Assignor, TopicIdPartition, TopicIdPartitionSet};
 use crate::group::event::{
     ConsumerHeartbeat, GroupAction, GroupRejection, GroupReply, GroupRequestId, HeartbeatReply, JOINING,
@@ -17,7 +17,7 @@ use crate::group::event::{
 use crate::group::record::{CONSUMER, PauseStage};
 use crate::group::static_members::{check_instance, predecessor};
 
-impl ConsumerState {
+impl ConsumerGroupState {
     /// Handles a ConsumerGroupHeartbeat. The response to a new member is delayed briefly, so that members
     /// that join at about the same time share one assignment.
     pub fn heartbeat(

@@ -7,7 +7,7 @@ use std::time::Instant;
 use loggos_protocol::ids::{Generation, TopicId, TopicName};
 
 use super::member::{ClassicMemberMetadata, ConsumerMember, ConsumerMemberState, MemberProfile};
-use super::state::ConsumerState;
+use super::state::ConsumerGroupState;
 use crate::group::assignor::{Assignor, TopicIdPartitionSet};
 use crate::group::config::GroupConfig;
 use crate::group::event::MemberInfo;
@@ -16,7 +16,7 @@ use crate::group::record::{
 };
 
 /// The group's own registry record, without its members.
-pub(crate) fn head(state: &ConsumerState) -> HeadRecord {
+pub(crate) fn head(state: &ConsumerGroupState) -> HeadRecord {
     let mut head = HeadRecord::new(Kind::Consumer, Generation::new(state.epoch));
     head.protocol_type = CONSUMER.to_owned();
     head.protocol = Some(state.assignor().name().to_owned());
@@ -26,7 +26,7 @@ pub(crate) fn head(state: &ConsumerState) -> HeadRecord {
 
 /// Takes what must be written to the registry: the group's own record, and the members that have changed or
 /// left since the last call.
-pub fn change(state: &mut ConsumerState) -> GroupRecordChange {
+pub fn change(state: &mut ConsumerGroupState) -> GroupRecordChange {
     let head = head(state);
     state.members.take_change(head, |id, member| record(member, state.target.get(id)))
 }
@@ -61,9 +61,9 @@ pub(crate) fn restore(
     head: &HeadRecord,
     members: Vec<MemberRecord>,
     now: Instant,
-) -> ConsumerState {
+) -> ConsumerGroupState {
     let epoch = head.generation.raw();
-    let mut state = ConsumerState::new(config.consumer.clone(), epoch, Arc::clone(&config.topics));
+    let mut state = ConsumerGroupState::new(config.consumer.clone(), epoch, Arc::clone(&config.topics));
     state.pause = head.pause;
 
     let mut taken: BTreeSet<_> = BTreeSet::new();

@@ -28,7 +28,7 @@ const REGEX_BYTES: usize = 1 << 20;
 /// The state machine of one consumer group (KIP-848), whose partitions the broker assigns. Holds the group's
 /// members, epochs and target assignment, and each partition's current owner.
 #[derive(Clone, Debug)]
-pub struct ConsumerState {
+pub struct ConsumerGroupState {
     pub limits: ConsumerLimits,
     pub epoch: i32,
     pub members: MemberTable<ConsumerMember>,
@@ -51,7 +51,7 @@ pub struct ConsumerState {
     pub(crate) pause: PauseStage,
 }
 
-impl ConsumerState {
+impl ConsumerGroupState {
     pub fn new(limits: ConsumerLimits, epoch: i32, topics: Arc<AssignableTopics>) -> Self {
         Self {
             limits,

@@ -41,7 +41,7 @@ use crate::group::offsets::resets::PausedOffsetResets;
 use crate::group::offsets::standalone_consumers::StandaloneConsumers;
 use crate::group::record::{HeadRecord, Kind, MemberRecord};
 use crate::group::share_membership::nodes::ShareNodes;
-use crate::group::streams::{StreamsState, Topology};
+use crate::group::streams::{StreamsGroupState, Topology};
 use crate::group::usage_by_user::{GroupCreator, GroupUsage, UsageByUser};
 use crate::metadata::{ClusterView, Metadata};
 use crate::quarantine::{Quarantine, QuarantineSubject};
@@ -453,7 +453,7 @@ impl GroupCoordinator {
         {
             let topology = Topology::from_stored(bytes.into())
                 .map_err(|(_, reason)| corrupt(id, &RecordError { what: "a topology", reason }))?;
-            let state = StreamsState::restore(config, head, topology, members, Instant::now());
+            let state = StreamsGroupState::restore(config, head, topology, members, Instant::now());
             return Ok(GroupStateMachine::Streams(state));
         }
         Ok(GroupStateMachine::restore(config, head.clone(), members, Instant::now()))

@@ -24,7 +24,7 @@ use loggos_share::Stored;
 
 use super::Backlogs;
 use super::nodes::{NewNodes, ShareNodes};
-use super::state::{ShareHeartbeat, ShareState};
+use super::state::{ShareGroupState, ShareHeartbeat};
 use super::tombstone::{self, ShareGroupTombstone};
 use crate::group::assignor::{AssignableTopics, TopicIdPartition};
 use crate::group::event::{GroupRejection, HeartbeatReply, JOINING, LEAVING};
@@ -363,7 +363,7 @@ impl GroupCoordinator {
         topics: &AssignableTopics,
     ) -> Result<(), GroupRejection> {
         if !group.nodes.exist() {
-            group.machine = GroupStateMachine::Share(ShareState::default());
+            group.machine = GroupStateMachine::Share(ShareGroupState::default());
             let change = GroupRecordChange { head: group.machine.head(), members: BTreeMap::new() };
             self.persist(group, change).await.map_err(|error| failed(group, &error))?;
         } else if missing.is_empty() {
@@ -443,7 +443,7 @@ fn at_zero() -> Vec<u8> {
     starting_at(Offset::new(0))
 }
 
-fn state_of(group: &mut Group) -> &mut ShareState {
+fn state_of(group: &mut Group) -> &mut ShareGroupState {
     let GroupStateMachine::Share(state) = &mut group.machine else {
         unreachable!("its kind was checked under its lock")
     };

@@ -60,7 +60,7 @@ pub struct ShareMember {
 /// The state machine of one share group (KIP-932): its epoch, its members and their assignments. The delivery
 /// state of records is not here, but with the partition leaders.
 #[derive(Clone, Debug, Default)]
-pub struct ShareState {
+pub struct ShareGroupState {
     pub epoch: i32,
     pub members: MemberTable<ShareMember>,
     /// The topics and partitions that may be assigned. `None` after the group was loaded, until `set_topics`
@@ -70,7 +70,7 @@ pub struct ShareState {
     pub(crate) pause: PauseStage,
 }
 
-impl ShareState {
+impl ShareGroupState {
     /// Restores a group from its own stored record (`head`) and its members' records. Every member gets a
     /// full session timeout.
     pub fn restore(head: &HeadRecord, records: Vec<MemberRecord>, now: Instant) -> Self {

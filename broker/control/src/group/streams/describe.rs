@@ -14,10 +14,10 @@ use loggos_protocol::kafka::{StrBytes, encode_body};
 
 use super::assignor::{TaskAssignment, TaskRole};
 use super::member::StreamsMember;
-use super::state::StreamsState;
+use super::state::StreamsGroupState;
 use super::topology::inputs;
 
-impl StreamsState {
+impl StreamsGroupState {
     /// The group's entry in a StreamsGroupDescribe response. The caller fills in the group id.
     pub fn describe(&self) -> DescribedGroup {
         let subtopologies = self.topology.subtopologies.iter().map(|one| {

@@ -15,7 +15,7 @@ use super::event::{StreamsHeartbeat, StreamsReply};
 use super::layout::TopologyNotReady;
 use super::member::StreamsMember;
 use super::record::StreamsPart;
-use super::state::StreamsState;
+use super::state::StreamsGroupState;
 use super::topology::Topology;
 use crate::group::config::GroupConfig;
 use crate::group::event::{GroupRejection, JOINING, LEAVING, LEAVING_STATIC, MemberInfo, fenced, unknown};
@@ -91,7 +91,7 @@ fn violation(request: &StreamsGroupHeartbeatRequest) -> Option<&'static str> {
     rules.into_iter().find_map(|(is_broken, message)| is_broken.then_some(message))
 }
 
-impl StreamsState {
+impl StreamsGroupState {
     pub(super) fn heartbeat(
         &mut self,
         now: Instant,

@@ -24,7 +24,7 @@ mod topology;
 pub use event::{StreamsHeartbeat, StreamsReply};
 pub use heartbeat::MISSING_INTERNAL_TOPICS;
 pub use record::StreamsPart;
-pub use state::StreamsState;
+pub use state::StreamsGroupState;
 pub use topology::{Topology, topics_in};
 
 /// The group type and protocol type that ListGroups reports.

@@ -28,7 +28,7 @@ use crate::group::static_members::{StaticMembers, check_instance, release_instan
 /// The state machine of one streams group (KIP-1071), whose Kafka Streams tasks the broker assigns. Holds the
 /// group's topology, epoch and members, and which members have each task.
 #[derive(Clone, Debug)]
-pub struct StreamsState {
+pub struct StreamsGroupState {
     pub(super) epoch: i32,
     pub(super) topology: Arc<Topology>,
     pub(super) layout: Result<ConfiguredTopology, TopologyNotReady>,
@@ -48,13 +48,13 @@ pub struct StreamsState {
     /// The member that has requested the shutdown of the whole application, if any. Cleared once all members
     /// have left.
     pub(super) shutdown_by: Option<MemberId>,
-    /// The cached result of [`StreamsState::endpoints`]: the endpoint information epoch, and the partitions
-    /// that each endpoint serves for interactive queries.
+    /// The cached result of [`StreamsGroupState::endpoints`]: the endpoint information epoch, and the
+    /// partitions that each endpoint serves for interactive queries.
     pub(super) endpoints: Option<(i32, Vec<EndpointToPartitions>)>,
     is_topology_dirty: bool,
 }
 
-impl StreamsState {
+impl StreamsGroupState {
     /// An empty group, whose topology isn't stored yet.
     pub(crate) fn new(config: &GroupConfig, epoch: i32, topology: Arc<Topology>) -> Self {
         Self {

@@ -9,7 +9,7 @@ use loggos_control::group::config::ConsumerLimits;
 use loggos_control::group::event::{GroupAction, GroupEvent, JOINING, LEAVING};
 use loggos_control::group::machine::GroupStateMachine;
 use loggos_control::group::record::{GroupRecordChange, HeadRecord, MemberRecord};
-use loggos_control::group::share_membership::state::{ShareHeartbeat, ShareState};
+use loggos_control::group::share_membership::state::{ShareGroupState, ShareHeartbeat};
 use loggos_protocol::ids::{MemberId, Timestamp, TopicName};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::registry::record::Record;
@@ -32,7 +32,7 @@ struct World {
     rng: SmallRng,
     now: Instant,
     partitions: i32,
-    state: ShareState,
+    state: ShareGroupState,
     head: HeadRecord,
     stored: BTreeMap<MemberId, Vec<u8>>,
     clients: Vec<Client>,
@@ -132,7 +132,7 @@ impl World {
 pub fn run(seed: u64) {
     let mut rng = SmallRng::seed_from_u64(seed);
     let (clients, partitions) = (vec![Client::default(); rng.random_range(1..10)], rng.random_range(1..4));
-    let (state, now, stored) = (ShareState::default(), Instant::now(), BTreeMap::new());
+    let (state, now, stored) = (ShareGroupState::default(), Instant::now(), BTreeMap::new());
     let mut world = World { rng, now, partitions, head: state.head(), state, stored, clients, faults: 0.05 };
     for _ in 0..40 {
         let index = world.rng.random_range(0..world.clients.len());

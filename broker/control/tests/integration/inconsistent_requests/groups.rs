@@ -11,8 +11,8 @@ use loggos_control::group::event::{
 };
 use loggos_control::group::machine::GroupStateMachine;
 use loggos_control::group::record::{GroupRecordChange, HeadRecord, Kind, MemberRecord};
-use loggos_control::group::share_membership::state::ShareState;
-use loggos_control::group::streams::{StreamsState, Topology};
+use loggos_control::group::share_membership::state::ShareGroupState;
+use loggos_control::group::streams::{StreamsGroupState, Topology};
 use loggos_protocol::ids::{MemberId, PartitionId, TopicName};
 
 use super::group_requests::{Clients, INSTANCES, TOPICS};
@@ -46,7 +46,7 @@ impl World {
         config.migration.downgrade = !dice.one_in(4);
 
         let machine = match kind {
-            Kind::Share => GroupStateMachine::Share(ShareState::default()),
+            Kind::Share => GroupStateMachine::Share(ShareGroupState::default()),
             _ => GroupStateMachine::new(&config),
         };
         Self {
@@ -102,7 +102,7 @@ impl World {
         self.machine = if head.kind == Kind::Streams {
             let stored = self.stored_topology.clone().expect("a stored topology");
             let topology = Topology::from_stored(stored).expect("a valid topology");
-            GroupStateMachine::Streams(StreamsState::restore(
+            GroupStateMachine::Streams(StreamsGroupState::restore(
                 &self.config,
                 &head,
                 topology,

@@ -12,7 +12,7 @@ use loggos_control::group::config::{
 use loggos_control::group::event::{CallingMember, GroupAction, GroupEvent, GroupReply, GroupRequestId};
 use loggos_control::group::machine::GroupStateMachine;
 use loggos_control::group::record::{HeadRecord, MemberRecord};
-use loggos_control::group::streams::{self, StreamsHeartbeat, StreamsReply, StreamsState};
+use loggos_control::group::streams::{self, StreamsGroupState, StreamsHeartbeat, StreamsReply};
 use loggos_protocol::ids::{Generation, MemberId, PartitionId, Timestamp, TopicId, TopicName};
 use loggos_protocol::kafka::messages::streams_group_heartbeat_request::{
     Subtopology, TaskIds, TopicInfo, Topology,
@@ -122,7 +122,7 @@ impl Group {
         let topology = streams::Topology::from_stored(stored).expect("a topology");
         let head = HeadRecord::from_bytes(&self.head).expect("a head");
         let members = self.records.values().map(|bytes| MemberRecord::from_bytes(bytes).expect("a member"));
-        let state = StreamsState::restore(&self.config, &head, topology, members.collect(), self.now);
+        let state = StreamsGroupState::restore(&self.config, &head, topology, members.collect(), self.now);
         self.machine = GroupStateMachine::Streams(state);
     }
 
