@@ -242,7 +242,7 @@ impl CoordinatorOptions {
     }
 
     /// This server's peer address in the last membership that it has stored; `None` if the server has always
-    /// been standalone. Blocks on the disk.
+    /// been standalone, or the membership file is unreadable. Blocks on the disk.
     pub fn last_name(&self) -> Option<String> {
         let disk: Arc<dyn Disk> = Arc::new(FsDisk);
         let last = read_last_membership(&disk, &self.data_dir)?;

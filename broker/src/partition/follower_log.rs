@@ -108,7 +108,8 @@ impl FollowerLog {
             match divergence::follower_action(requested, verdict, leader_start, self.log.as_ref(), latest) {
                 FollowerAction::Ignore => return Ok(false),
                 // An earlier truncation cut into the compacted range, so the log must be emptied and fetched
-                // again. That step failed then, because the write-ahead journal was full, so repeat it now.
+                // again. That step failed then, for example because the write-ahead journal was full, so
+                // repeat it now.
                 FollowerAction::Append if self.log.compaction().is_truncated_into_cleaned() => {
                     FollowerAction::CopyAnew
                 }

@@ -20,9 +20,10 @@ use crate::paxos::traffic::ResendFilter;
 
 /// The most queued bytes. Further frames are dropped.
 const WAITING_MAX: usize = 32 << 20;
-/// Heartbeats that wait behind large messages are normally copied to the peer's second connection. After this
-/// connection has timed out, no such copies are sent for this long, so that they don't hide a connection that
-/// delivers nothing. The time outlasts the write timeout of the next connection.
+/// How long heartbeats are not copied to the peer's second connection after the main connection has timed
+/// out. Heartbeats that wait behind large messages are normally copied there, but that would hide a main
+/// connection that delivers nothing. Longer than the write timeout, so that a reconnected main connection
+/// that is still broken times out before the copying resumes.
 const DISTRUST: Duration = Duration::from_secs(10);
 
 /// Why the last attempt to connect failed.

@@ -146,7 +146,7 @@ pub struct Options {
     #[arg(long)]
     reverse: bool,
 
-    /// Don't copy these topic configs; use 'retention.*' for an archive
+    /// Don't copy these topic configs; for an archive, use 'retention.*' and give each copy its retention
     #[arg(long, value_name = "REGEX")]
     exclude_configs: Option<String>,
 

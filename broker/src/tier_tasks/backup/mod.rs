@@ -187,8 +187,9 @@ impl BackupTasks {
         Ok(previous)
     }
 
-    /// Returns a function that tells blocking work whether this cluster still owns the store. The function
-    /// doesn't keep a stopped broker's session alive.
+    /// Returns a function that tells blocking work whether this cluster still owns the object store. The
+    /// function holds only a watch receiver, so work that outlives the broker doesn't keep the broker's
+    /// coordinator session open.
     fn is_owner(&self) -> impl Fn() -> bool + Send + use<> {
         let ownership = self.tier.ownership.subscribe();
         move || ownership.has_changed().is_ok() && matches!(*ownership.borrow(), StoreOwnership::Owner { .. })

@@ -113,9 +113,10 @@ impl PaxosEngine {
         Ok(true)
     }
 
-    /// Votes in a slot whose value is known to be chosen. Such a vote needs no record, only the promise.
+    /// Votes in a slot whose value is known to be chosen. The vote is not written to disk. Only the promise
+    /// is, if `ballot` raises the promise.
     ///
-    /// Omitting the record is safe, because the value is durable on the majority that chose it, where every
+    /// Not storing the vote is safe, because the value is durable on the majority that chose it, where every
     /// later phase 1 finds it.
     fn vote_for_chosen(&mut self, ballot: Ballot, slot: Slot, value: &SlotValue) -> AcceptDecision {
         if ballot < self.acceptor.promised() {
