@@ -6,13 +6,9 @@ use std::path::Path;
 
 use loggos_protocol::batch::{BatchHeader, CRC_START, HEADER_LEN};
 use loggos_protocol::error::BatchError;
-use loggos_storage::contention;
 use loggos_storage::disk::{self, DiskFile};
 
 const STEP_BYTES: usize = 256 << 10;
-/// The size of each read while the device throttles bulk reads. The kernel's read-ahead is off then, so each
-/// read waits for the disk's whole latency, and should be large.
-const BUDGETED_STEP_BYTES: usize = 1 << 20;
 
 /// The result of verifying the next batch in a range of a file.
 #[derive(Debug, PartialEq, Eq)]
@@ -35,9 +31,7 @@ pub(crate) struct ChecksumVerifier<'a> {
 impl<'a> ChecksumVerifier<'a> {
     /// Verifies `range`, which must start at a batch boundary.
     pub(crate) fn new(file: &'a dyn DiskFile, path: &'a Path, range: Range<u64>) -> Self {
-        let step_bytes =
-            if contention::limiting_reads().is_some() { BUDGETED_STEP_BYTES } else { STEP_BYTES };
-        let buffer = vec![0; step_bytes.min((range.end - range.start) as usize)];
+        let buffer = vec![0; STEP_BYTES.min((range.end - range.start) as usize)];
         Self { file, path, buffered: range.start..range.start, left: range, buffer }
     }
 

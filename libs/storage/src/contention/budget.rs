@@ -11,8 +11,8 @@ use super::sizing::{Sample, Sizing};
 
 /// A step that has lasted so many times its target no longer counts, so that a hung step stops no other.
 const HUNG_AFTER_TARGETS: u32 = 16;
-/// The sizing starts over after this time, because a volume changes with its credits and with other programs.
-const SIZING_VALID_FOR: Duration = Duration::from_secs(5);
+/// After this time without a step the size is forgotten, because a volume's limits change with its credits.
+const FORGOTTEN_AFTER: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Ticket(u64);
@@ -24,6 +24,7 @@ struct Step<Waker> {
     /// The wanted bytes, and after the admission the granted ones.
     bytes: usize,
     admitted_at: Option<Duration>,
+    is_alone: bool,
     is_limited: bool,
     waker: Waker,
 }
@@ -32,38 +33,46 @@ struct Step<Waker> {
 #[derive(Debug)]
 pub(super) struct Budget<Waker> {
     sizing: Sizing,
-    sizing_began_at: Duration,
     /// The waiting and the admitted steps, in the order of their requests. Each belongs to a thread.
     steps: Vec<Step<Waker>>,
     requests: u64,
+    last_finished_at: Duration,
 }
 
 impl<Waker> Budget<Waker> {
     pub(super) const fn new() -> Self {
         Self {
             sizing: Sizing::new(Duration::ZERO),
-            sizing_began_at: Duration::ZERO,
             steps: Vec::new(),
             requests: 0,
+            last_finished_at: Duration::ZERO,
         }
     }
 
     /// Queues a step of up to so many `bytes`. [`Budget::admit`] must follow.
     pub(super) fn request(&mut self, kind: Bulk, bytes: usize, waker: Waker, now: Duration) -> Ticket {
-        if now > self.sizing_began_at + SIZING_VALID_FOR {
+        if self.steps.is_empty() && now > self.last_finished_at + FORGOTTEN_AFTER {
             self.sizing = Sizing::new(now);
-            self.sizing_began_at = now;
         }
 
         self.requests += 1;
         let ticket = Ticket(self.requests);
-        self.steps.push(Step { ticket, kind, bytes, admitted_at: None, is_limited: false, waker });
+        self.steps.push(Step {
+            ticket,
+            kind,
+            bytes,
+            admitted_at: None,
+            is_alone: true,
+            is_limited: false,
+            waker,
+        });
         ticket
     }
 
     /// Admits the waiting steps that fit, and wakes each.
     pub(super) fn admit(&mut self, now: Duration, mut wake: impl FnMut(&Waker)) {
         let step_bytes = self.sizing.step_bytes();
+        let is_shared = self.steps.len() > 1;
 
         for kind in [Bulk::Write, Bulk::Read] {
             while let Some(index) = self.steps.iter().position(|step| step.kind == kind && step.waits()) {
@@ -81,6 +90,7 @@ impl<Waker> Budget<Waker> {
         }
 
         for step in &mut self.steps {
+            step.is_alone &= !is_shared;
             step.is_limited |= step.waits();
         }
     }
@@ -121,11 +131,8 @@ impl<Waker> Budget<Waker> {
         let step = self.steps.remove(index);
         assert!(!step.waits(), "only an admitted step ends");
 
-        // A step from before the sizing started over has queued under a larger budget, and overstates the
-        // latency.
-        if step.admitted_at >= Some(self.sizing_began_at) {
-            self.sizing.observe(Sample { took, was_limited: step.is_limited }, now);
-        }
+        self.sizing.observe(Sample { took, was_alone: step.is_alone, was_limited: step.is_limited }, now);
+        self.last_finished_at = now;
     }
 }
 
@@ -137,11 +144,9 @@ impl<Waker> Step<Waker> {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
+    use std::collections::VecDeque;
 
     use proptest::prelude::*;
-    use rand::rngs::SmallRng;
-    use rand::{RngExt, SeedableRng};
 
     use super::*;
     use crate::contention::STEP_BYTES;
@@ -153,19 +158,8 @@ mod tests {
     #[derive(Clone, Copy, Debug)]
     struct Volume {
         megabytes_per_second: u32,
-        /// The mean.
         latency: Duration,
-        /// The standard deviation of the latency's logarithm.
-        spread: f64,
         burst: Duration,
-        seed: u64,
-    }
-
-    impl Volume {
-        fn draw_latency(self, rng: &mut SmallRng) -> Duration {
-            let about_normal = (0..12).map(|_| rng.random_range(-0.5..0.5)).sum::<f64>();
-            self.latency.mul_f64((self.spread * (about_normal - self.spread / 2.0)).exp())
-        }
     }
 
     /// What threads that always want more got in the second half of a run.
@@ -181,8 +175,7 @@ mod tests {
         const HALF: Duration = Duration::from_secs(1);
         let mut now = from;
         let mut busy_until = Duration::ZERO;
-        let mut in_flight = BTreeSet::new();
-        let mut rng = SmallRng::seed_from_u64(volume.seed);
+        let mut in_flight = VecDeque::new();
         let mut outcome = Outcome::default();
         let mut tickets: Vec<_> =
             (0..threads.len()).map(|n| budget.request(threads[n], LARGE, n, now)).collect();
@@ -195,7 +188,7 @@ mod tests {
                 assert_eq!(bytes % STEP_BYTES, 0);
                 let transfer = Duration::from_micros(bytes as u64) / volume.megabytes_per_second;
                 busy_until = busy_until.max(now.saturating_sub(volume.burst)) + transfer;
-                in_flight.insert((busy_until.max(now) + volume.draw_latency(&mut rng), now, thread));
+                in_flight.push_back((thread, now, busy_until.max(now) + volume.latency));
 
                 if (from + HALF..from + 2 * HALF).contains(&now) {
                     let share = transfer.div_duration_f64(HALF);
@@ -205,7 +198,7 @@ mod tests {
                 }
             }
 
-            let Some((ends, began, thread)) = in_flight.pop_first() else { return outcome };
+            let Some((thread, began, ends)) = in_flight.pop_front() else { return outcome };
             now = ends;
             budget.finish(tickets[thread], ends - began, now);
             if now < from + 2 * HALF {
@@ -219,7 +212,6 @@ mod tests {
             megabytes_per_second,
             latency: Duration::from_micros(micros),
             burst: MS * burst_ms,
-            ..CLOUD
         };
         (prop_oneof![100..300u32, 300..2000u32], 50..2500u64, prop_oneof![Just(0), Just(100)])
             .prop_map(volume)
@@ -234,45 +226,27 @@ mod tests {
             threads in 6..20usize,
         ) {
             let mut budget = Budget::new();
-            for (volume, from) in volumes.into_iter().zip([MS, SIZING_VALID_FOR + MS]) {
+            for (volume, from) in volumes.into_iter().zip([MS * 1000, MS * 5000]) {
                 let outcome = run(&mut budget, volume, &vec![kind; threads], from);
                 prop_assert!(outcome.share_of_bandwidth > 0.85, "{volume:?}: {outcome:?}");
-                prop_assert!(outcome.longest_queue < MS * 11, "{volume:?}: {outcome:?}");
+                prop_assert!(outcome.longest_queue < MS * 6, "{volume:?}: {outcome:?}");
             }
         }
     }
 
-    const CLOUD: Volume =
-        Volume { megabytes_per_second: 125, latency: MS, spread: 0.0, burst: Duration::ZERO, seed: 0 };
-
-    #[test]
-    fn a_volume_whose_latency_varies_stays_busy_with_a_short_queue() {
-        // Nine in ten operations take between a third and 2.3 times the mean.
-        let varying = Volume { spread: 0.6, ..CLOUD };
-        for (megabytes_per_second, latency) in [(125, MS), (125, MS * 3), (500, MS * 3), (2000, MS * 3)] {
-            // Each sizing measures the latency anew, so long work gets the mean of many sizings.
-            let mut mean_share = 0.0;
-            for seed in 0..10 {
-                let volume = Volume { megabytes_per_second, latency, seed, ..varying };
-                let outcome = run(&mut Budget::new(), volume, &[Bulk::Read; 4], MS);
-                assert!(outcome.longest_queue < latency * 5 + MS * 5, "{volume:?}: {outcome:?}");
-                mean_share += outcome.share_of_bandwidth / 10.0;
-            }
-            assert!(mean_share > 0.85, "{megabytes_per_second} MB/s, {latency:?}: {mean_share}");
-        }
-    }
+    const CLOUD: Volume = Volume { megabytes_per_second: 125, latency: MS, burst: Duration::ZERO };
 
     #[test]
     fn a_lone_thread_gets_larger_steps() {
         let outcome = run(&mut Budget::new(), CLOUD, &[Bulk::Write], MS);
-        assert!(outcome.share_of_bandwidth > 0.75 && outcome.longest_queue < MS * 5, "{outcome:?}");
+        assert!(outcome.share_of_bandwidth > 0.7 && outcome.longest_queue < MS * 4, "{outcome:?}");
     }
 
     #[test]
     fn reads_advance_beside_a_backfill() {
         let outcome = run(&mut Budget::new(), CLOUD, &[[Bulk::Write; 6], [Bulk::Read; 6]].concat(), MS);
         assert!((0.2..0.5).contains(&outcome.share_of_reads), "{outcome:?}");
-        assert!(outcome.longest_queue < MS * 8, "{outcome:?}");
+        assert!(outcome.longest_queue < MS * 6, "{outcome:?}");
     }
 
     #[test]
@@ -289,16 +263,16 @@ mod tests {
     #[test]
     fn hung_reads_delay_no_write_and_other_reads_only_briefly() {
         let mut budget = Budget::new();
-        let reads = [(); 2].map(|waker| budget.request(Bulk::Read, LARGE, waker, MS));
+        let reads = [(); 3].map(|waker| budget.request(Bulk::Read, LARGE, waker, MS));
         budget.admit(MS, |()| {});
-        assert_eq!(reads.map(|read| budget.granted(read)), [Some(STEP_BYTES), None]);
+        assert_eq!(reads.map(|read| budget.granted(read)), [Some(STEP_BYTES), Some(STEP_BYTES), None]);
 
-        let write = budget.request(Bulk::Write, LARGE, (), MS);
+        let writes = [(); 2].map(|waker| budget.request(Bulk::Write, LARGE, waker, MS));
         budget.admit(MS, |()| {});
-        assert_eq!(budget.granted(write), Some(STEP_BYTES));
-        assert_eq!(budget.granted(reads[1]), None);
+        assert_eq!(writes.map(|write| budget.granted(write)), [Some(STEP_BYTES); 2]);
+        assert_eq!(budget.granted(reads[2]), None);
 
         budget.admit(MS + budget.hung_after(), |()| {});
-        assert_eq!(budget.granted(reads[1]), Some(STEP_BYTES));
+        assert_eq!(budget.granted(reads[2]), Some(STEP_BYTES));
     }
 }

@@ -1,25 +1,28 @@
 //! How many bulk bytes a device may have in flight, from the times of its steps (decision 0069). Pure.
 //!
-//! A disk serves its queue in order, so a small write waits about as long as a step does. The budget begins
-//! with a single step, which shows the disk's latency. It grows while steps are quicker than a multiple of
-//! that, and shrinks while they are slower. So the disk's bandwidth needn't be known.
+//! A disk serves its queue in order, so a small write waits about as long as a step does. The budget grows
+//! while steps are quicker than a target, and shrinks while they are slower. Neither the disk's bandwidth nor
+//! its latency has to be known.
 
 use std::time::Duration;
 
 use super::STEP_BYTES;
 
-/// Two steps would already queue on a slow disk, and so overstate its latency.
-const BYTES_MIN: usize = STEP_BYTES;
+const BYTES_MIN: usize = 2 * STEP_BYTES;
 const BYTES_MAX: usize = 32 << 20;
 /// With fewer steps in flight, a disk would idle while one of them travels.
 const STEPS_IN_FLIGHT: usize = 4;
 /// How long a step may take on any disk.
 const TARGET_MIN: Duration = Duration::from_micros(2500);
-/// A step may take so many times the latency. If that varies, a shorter queue would often run empty.
-const TARGET_FACTOR: f64 = 2.5;
+/// On a distant disk, a step may take so many times as long as under the least budget.
+const TARGET_FACTOR: f64 = 1.25;
+/// A lone step may take so many times as long, because the disk idles until the next one arrives.
+const LONE_STEP_FACTOR: f64 = 1.5;
+/// A distant disk's latency is measured again after so long, since other programs may have caused it.
+const LATENCY_VALID_FOR: Duration = Duration::from_secs(10);
 /// The budget changes after this time and this many steps.
 const PERIOD: Duration = Duration::from_millis(20);
-const SAMPLES_MIN: usize = 8;
+const SAMPLES_MIN: usize = 3;
 const SAMPLES_MAX: usize = 1024;
 /// A throttled volume lets a burst through, so the budget must grow too slowly to follow that.
 const GROWTH_MAX: f64 = 1.4;
@@ -28,6 +31,8 @@ const GROWTH_MAX: f64 = 1.4;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Sample {
     pub took: Duration,
+    /// Whether no other step was in flight meanwhile.
+    pub was_alone: bool,
     /// Whether the step had to wait, or got fewer bytes than it wanted.
     pub was_limited: bool,
 }
@@ -35,8 +40,9 @@ pub(super) struct Sample {
 #[derive(Debug)]
 pub(super) struct Sizing {
     bytes: usize,
-    /// A step's time while the disk queues little.
+    /// A step's time while the disk queues little, and when that was measured.
     latency: Duration,
+    latency_measured_at: Duration,
     period_began_at: Duration,
     times: Vec<Duration>,
     was_limited: bool,
@@ -47,6 +53,7 @@ impl Sizing {
         Self {
             bytes: BYTES_MIN,
             latency: Duration::ZERO,
+            latency_measured_at: now,
             period_began_at: now,
             times: Vec::new(),
             was_limited: false,
@@ -68,29 +75,45 @@ impl Sizing {
     }
 
     pub(super) fn observe(&mut self, sample: Sample, now: Duration) {
-        self.times.push(sample.took);
+        let time = if sample.was_alone { sample.took.div_f64(LONE_STEP_FACTOR) } else { sample.took };
+        self.times.push(time);
         self.was_limited |= sample.was_limited;
 
         let is_due = now >= self.period_began_at + PERIOD && self.times.len() >= SAMPLES_MIN;
         if is_due || self.times.len() >= SAMPLES_MAX {
-            self.resize();
+            self.resize(now);
             self.times.clear();
             self.was_limited = false;
             self.period_began_at = now;
         }
     }
 
-    fn resize(&mut self) {
+    fn resize(&mut self, now: Duration) {
         let typical = median_by_time(&mut self.times);
-        // Quicker steps under a larger budget show that a stall has spoilt the measurement.
-        if self.bytes == BYTES_MIN || typical < self.latency {
-            self.latency = typical;
+        self.measure_latency(typical, now);
+        if self.target() > TARGET_MIN && now > self.latency_measured_at + LATENCY_VALID_FOR {
+            self.bytes = BYTES_MIN;
+            return;
         }
 
         // A budget that has held nothing back hasn't shown that the disk could take more.
         let growth_max = if self.was_limited { GROWTH_MAX } else { 1.0 };
         let factor = self.target().div_duration_f64(typical).min(growth_max);
         self.bytes = ((self.bytes as f64 * factor) as usize).clamp(BYTES_MIN, BYTES_MAX);
+    }
+
+    fn measure_latency(&mut self, typical: Duration, now: Duration) {
+        if self.bytes == BYTES_MIN {
+            self.latency = typical;
+            self.latency_measured_at = now;
+            return;
+        }
+
+        // A stall may have caused that measurement, so the first growth and much quicker steps correct it.
+        // Later the lowest of many times would understate a disk whose latency varies.
+        if self.bytes < 2 * BYTES_MIN || typical < self.latency / 2 {
+            self.latency = self.latency.min(typical);
+        }
     }
 }
 
@@ -127,7 +150,7 @@ mod tests {
     fn a_budget_that_holds_nothing_back_does_not_grow() {
         let mut sizing = Sizing::new(Duration::ZERO);
         for number in 0..1000 {
-            sizing.observe(Sample { took: MS / 10, was_limited: false }, MS * number);
+            sizing.observe(Sample { took: MS / 10, was_alone: true, was_limited: false }, MS * number);
         }
         assert_eq!(sizing.bytes(), BYTES_MIN);
     }
