@@ -1,4 +1,4 @@
-//! Verifies the checksums of the batches in a range of a file, reading in steps that fit the CPU's cache.
+//! Verifies the checksums of the batches in a range of a file, reading it piece by piece.
 
 use std::io;
 use std::ops::Range;
@@ -6,9 +6,14 @@ use std::path::Path;
 
 use loggos_protocol::batch::{BatchHeader, CRC_START, HEADER_LEN};
 use loggos_protocol::error::BatchError;
+use loggos_storage::contention;
 use loggos_storage::disk::{self, DiskFile};
 
-const STEP_BYTES: usize = 256 << 10;
+/// A read of this size fits the CPU's cache.
+const READ_BYTES: usize = 256 << 10;
+/// Within a device's budget the kernel reads nothing ahead. Each read then waits for the disk's whole
+/// latency, and has to be larger to keep the disk busy.
+const BUDGETED_READ_BYTES: usize = 1 << 20;
 
 /// The result of verifying the next batch in a range of a file.
 #[derive(Debug, PartialEq, Eq)]
@@ -31,7 +36,9 @@ pub(crate) struct ChecksumVerifier<'a> {
 impl<'a> ChecksumVerifier<'a> {
     /// Verifies `range`, which must start at a batch boundary.
     pub(crate) fn new(file: &'a dyn DiskFile, path: &'a Path, range: Range<u64>) -> Self {
-        let buffer = vec![0; STEP_BYTES.min((range.end - range.start) as usize)];
+        let read_bytes =
+            if contention::limiting_reads().is_some() { BUDGETED_READ_BYTES } else { READ_BYTES };
+        let buffer = vec![0; read_bytes.min((range.end - range.start) as usize)];
         Self { file, path, buffered: range.start..range.start, left: range, buffer }
     }
 
@@ -103,7 +110,7 @@ mod tests {
             let mut bytes = Vec::new();
             for _ in 0..4 {
                 // These lengths make headers and payloads cross the boundaries between read steps.
-                let len = rng.random_range(0..3) * (STEP_BYTES - 150) + rng.random_range(0..100);
+                let len = rng.random_range(0..3) * (READ_BYTES - 150) + rng.random_range(0..100);
                 let mut builder = BatchBuilder::new(BatchOptions::default());
                 let value = vec![7; len];
                 builder.push(&RecordView {

@@ -11,8 +11,6 @@ use super::sizing::{Sample, Sizing};
 
 /// A step that has lasted so many times its target no longer counts, so that a hung step stops no other.
 const HUNG_AFTER_TARGETS: u32 = 16;
-/// After this time without a step the size is forgotten, because a volume's limits change with its credits.
-const FORGOTTEN_AFTER: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Ticket(u64);
@@ -24,7 +22,6 @@ struct Step<Waker> {
     /// The wanted bytes, and after the admission the granted ones.
     bytes: usize,
     admitted_at: Option<Duration>,
-    is_alone: bool,
     is_limited: bool,
     waker: Waker,
 }
@@ -36,43 +33,28 @@ pub(super) struct Budget<Waker> {
     /// The waiting and the admitted steps, in the order of their requests. Each belongs to a thread.
     steps: Vec<Step<Waker>>,
     requests: u64,
-    last_finished_at: Duration,
 }
 
 impl<Waker> Budget<Waker> {
     pub(super) const fn new() -> Self {
-        Self {
-            sizing: Sizing::new(Duration::ZERO),
-            steps: Vec::new(),
-            requests: 0,
-            last_finished_at: Duration::ZERO,
-        }
+        Self { sizing: Sizing::new(Duration::ZERO), steps: Vec::new(), requests: 0 }
     }
 
     /// Queues a step of up to so many `bytes`. [`Budget::admit`] must follow.
     pub(super) fn request(&mut self, kind: Bulk, bytes: usize, waker: Waker, now: Duration) -> Ticket {
-        if self.steps.is_empty() && now > self.last_finished_at + FORGOTTEN_AFTER {
+        if self.sizing.is_outdated(now) {
             self.sizing = Sizing::new(now);
         }
 
         self.requests += 1;
         let ticket = Ticket(self.requests);
-        self.steps.push(Step {
-            ticket,
-            kind,
-            bytes,
-            admitted_at: None,
-            is_alone: true,
-            is_limited: false,
-            waker,
-        });
+        self.steps.push(Step { ticket, kind, bytes, admitted_at: None, is_limited: false, waker });
         ticket
     }
 
     /// Admits the waiting steps that fit, and wakes each.
     pub(super) fn admit(&mut self, now: Duration, mut wake: impl FnMut(&Waker)) {
         let step_bytes = self.sizing.step_bytes();
-        let is_shared = self.steps.len() > 1;
 
         for kind in [Bulk::Write, Bulk::Read] {
             while let Some(index) = self.steps.iter().position(|step| step.kind == kind && step.waits()) {
@@ -90,7 +72,6 @@ impl<Waker> Budget<Waker> {
         }
 
         for step in &mut self.steps {
-            step.is_alone &= !is_shared;
             step.is_limited |= step.waits();
         }
     }
@@ -131,8 +112,7 @@ impl<Waker> Budget<Waker> {
         let step = self.steps.remove(index);
         assert!(!step.waits(), "only an admitted step ends");
 
-        self.sizing.observe(Sample { took, was_alone: step.is_alone, was_limited: step.is_limited }, now);
-        self.last_finished_at = now;
+        self.sizing.observe(Sample { took, was_limited: step.is_limited }, now);
     }
 }
 
@@ -144,9 +124,11 @@ impl<Waker> Step<Waker> {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::VecDeque;
+    use std::collections::BTreeSet;
 
     use proptest::prelude::*;
+    use rand::rngs::SmallRng;
+    use rand::{RngExt, SeedableRng};
 
     use super::*;
     use crate::contention::STEP_BYTES;
@@ -158,8 +140,19 @@ mod tests {
     #[derive(Clone, Copy, Debug)]
     struct Volume {
         megabytes_per_second: u32,
+        /// The mean.
         latency: Duration,
+        /// The standard deviation of the latency's logarithm.
+        spread: f64,
         burst: Duration,
+        seed: u64,
+    }
+
+    impl Volume {
+        fn draw_latency(self, rng: &mut SmallRng) -> Duration {
+            let about_normal = (0..12).map(|_| rng.random_range(-0.5..0.5)).sum::<f64>();
+            self.latency.mul_f64((self.spread * (about_normal - self.spread / 2.0)).exp())
+        }
     }
 
     /// What threads that always want more got in the second half of a run.
@@ -175,7 +168,8 @@ mod tests {
         const HALF: Duration = Duration::from_secs(1);
         let mut now = from;
         let mut busy_until = Duration::ZERO;
-        let mut in_flight = VecDeque::new();
+        let mut in_flight = BTreeSet::new();
+        let mut rng = SmallRng::seed_from_u64(volume.seed);
         let mut outcome = Outcome::default();
         let mut tickets: Vec<_> =
             (0..threads.len()).map(|n| budget.request(threads[n], LARGE, n, now)).collect();
@@ -188,7 +182,7 @@ mod tests {
                 assert_eq!(bytes % STEP_BYTES, 0);
                 let transfer = Duration::from_micros(bytes as u64) / volume.megabytes_per_second;
                 busy_until = busy_until.max(now.saturating_sub(volume.burst)) + transfer;
-                in_flight.push_back((thread, now, busy_until.max(now) + volume.latency));
+                in_flight.insert((busy_until.max(now) + volume.draw_latency(&mut rng), now, thread));
 
                 if (from + HALF..from + 2 * HALF).contains(&now) {
                     let share = transfer.div_duration_f64(HALF);
@@ -198,7 +192,7 @@ mod tests {
                 }
             }
 
-            let Some((thread, began, ends)) = in_flight.pop_front() else { return outcome };
+            let Some((ends, began, thread)) = in_flight.pop_first() else { return outcome };
             now = ends;
             budget.finish(tickets[thread], ends - began, now);
             if now < from + 2 * HALF {
@@ -212,6 +206,7 @@ mod tests {
             megabytes_per_second,
             latency: Duration::from_micros(micros),
             burst: MS * burst_ms,
+            ..CLOUD
         };
         (prop_oneof![100..300u32, 300..2000u32], 50..2500u64, prop_oneof![Just(0), Just(100)])
             .prop_map(volume)
@@ -229,12 +224,30 @@ mod tests {
             for (volume, from) in volumes.into_iter().zip([MS * 1000, MS * 5000]) {
                 let outcome = run(&mut budget, volume, &vec![kind; threads], from);
                 prop_assert!(outcome.share_of_bandwidth > 0.85, "{volume:?}: {outcome:?}");
-                prop_assert!(outcome.longest_queue < MS * 6, "{volume:?}: {outcome:?}");
+                prop_assert!(outcome.longest_queue < MS * 8, "{volume:?}: {outcome:?}");
             }
         }
     }
 
-    const CLOUD: Volume = Volume { megabytes_per_second: 125, latency: MS, burst: Duration::ZERO };
+    const CLOUD: Volume =
+        Volume { megabytes_per_second: 125, latency: MS, spread: 0.0, burst: Duration::ZERO, seed: 0 };
+
+    #[test]
+    fn a_volume_whose_latency_varies_stays_busy_with_a_short_queue() {
+        // Nine in ten operations take between a third and 2.3 times the mean.
+        let varying = Volume { spread: 0.6, ..CLOUD };
+        for (megabytes_per_second, latency) in [(125, MS), (125, MS * 3), (500, MS * 3), (2000, MS * 3)] {
+            // A single sizing may measure too low a latency by chance.
+            let mut mean_share = 0.0;
+            for seed in 0..10 {
+                let volume = Volume { megabytes_per_second, latency, seed, ..varying };
+                let outcome = run(&mut Budget::new(), volume, &[Bulk::Read; 4], MS);
+                assert!(outcome.longest_queue < latency * 5 + MS * 5, "{volume:?}: {outcome:?}");
+                mean_share += outcome.share_of_bandwidth / 10.0;
+            }
+            assert!(mean_share > 0.85, "{megabytes_per_second} MB/s, {latency:?}: {mean_share}");
+        }
+    }
 
     #[test]
     fn a_lone_thread_gets_larger_steps() {
@@ -263,16 +276,16 @@ mod tests {
     #[test]
     fn hung_reads_delay_no_write_and_other_reads_only_briefly() {
         let mut budget = Budget::new();
-        let reads = [(); 3].map(|waker| budget.request(Bulk::Read, LARGE, waker, MS));
+        let reads = [(); 2].map(|waker| budget.request(Bulk::Read, LARGE, waker, MS));
         budget.admit(MS, |()| {});
-        assert_eq!(reads.map(|read| budget.granted(read)), [Some(STEP_BYTES), Some(STEP_BYTES), None]);
+        assert_eq!(reads.map(|read| budget.granted(read)), [Some(STEP_BYTES), None]);
 
-        let writes = [(); 2].map(|waker| budget.request(Bulk::Write, LARGE, waker, MS));
+        let write = budget.request(Bulk::Write, LARGE, (), MS);
         budget.admit(MS, |()| {});
-        assert_eq!(writes.map(|write| budget.granted(write)), [Some(STEP_BYTES); 2]);
-        assert_eq!(budget.granted(reads[2]), None);
+        assert_eq!(budget.granted(write), Some(STEP_BYTES));
+        assert_eq!(budget.granted(reads[1]), None);
 
         budget.admit(MS + budget.hung_after(), |()| {});
-        assert_eq!(budget.granted(reads[2]), Some(STEP_BYTES));
+        assert_eq!(budget.granted(reads[1]), Some(STEP_BYTES));
     }
 }

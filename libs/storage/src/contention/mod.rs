@@ -134,6 +134,6 @@ pub fn in_foreground<T>(read: impl FnOnce() -> T) -> T {
 }
 
 /// The device whose budget this thread's reads have to take now.
-pub(crate) fn limiting_reads() -> Option<Device> {
+pub fn limiting_reads() -> Option<Device> {
     BACKGROUND_DEVICE.get().filter(|device| device.limits(Bulk::Read))
 }
