@@ -171,9 +171,10 @@ impl WriteBehind {
         self.queue.lock().range().is_some()
     }
 
-    /// Whether a drain is in progress, so that any other change of the file would wait for the disk.
-    pub fn is_writing(&self) -> bool {
-        self.writing.is_locked()
+    /// Whether a direct write may be in progress, so that any other change of the file would wait for the
+    /// disk. A drain of buffered appends only copies them to the page cache.
+    pub fn is_writing_directly(&self) -> bool {
+        self.writing.is_locked() && self.awaits_direct_write()
     }
 
     /// Writes the queued bytes by direct I/O within the budget of their `device`, and waits for the disk. If

@@ -32,7 +32,7 @@ impl SegmentFile {
     /// wait for the disk, and so runs through `OpenFiles::blocking`, which keeps the thread's other async
     /// tasks running.
     pub(crate) fn after_direct_write<T>(&self, file: &WriteBehind, change: impl FnOnce() -> T) -> T {
-        if file.is_writing() { self.files.blocking(change) } else { change() }
+        if file.is_writing_directly() { self.files.blocking(change) } else { change() }
     }
 
     /// How many of the file's bytes a sync has made durable.
