@@ -144,7 +144,8 @@ impl Run<'_> {
     fn backfill(&self, figures: &mut Figures) -> Outcome {
         let requests = Requests::produce(&create(self.broker, "bulk", 6)?, LARGE_BATCH)?;
         let fill = |time| requests.saturate(&self.broker.bootstrap, 2, 9, time);
-        fill(self.phase / 4)?;
+        // A new log writes each byte twice until its first checkpoint, which this load requests.
+        fill(self.phase)?;
 
         let rest = |_: &str| Ok(self.rest()?);
         self.compare("backfill", figures, rest, |()| {
