@@ -17,7 +17,7 @@ use super::{OpenFiles, SegmentFile};
 use crate::LogError;
 
 /// The memory for all write buffers of a log directory. Segments that get none write each batch at once.
-const POOL_BYTES: usize = 3 << 20;
+const POOL_BYTES: usize = 1536 << 10;
 
 /// The write buffers of a log directory.
 pub(super) struct WriteBuffers {
