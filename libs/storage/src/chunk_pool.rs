@@ -5,7 +5,7 @@ use std::sync::Arc;
 use loggos_sync::Mutex;
 use smallvec::SmallVec;
 
-/// Chunks are small, so that hundreds of files can share a pool, and a busy file takes several.
+/// Chunks are small, so that many files can share a pool, and a busy file takes several.
 const CHUNK_BYTES: usize = 8 << 10;
 
 /// Chunks of equal size, which are allocated at their first use and then reused.

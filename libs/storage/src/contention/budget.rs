@@ -165,7 +165,17 @@ mod tests {
     }
 
     fn run(budget: &mut Budget<usize>, volume: Volume, threads: &[Bulk], from: Duration) -> Outcome {
-        const HALF: Duration = Duration::from_secs(1);
+        run_for(budget, volume, threads, from, Duration::from_secs(2))
+    }
+
+    fn run_for(
+        budget: &mut Budget<usize>,
+        volume: Volume,
+        threads: &[Bulk],
+        from: Duration,
+        length: Duration,
+    ) -> Outcome {
+        let half = length / 2;
         let mut now = from;
         let mut busy_until = Duration::ZERO;
         let mut in_flight = BTreeSet::new();
@@ -184,8 +194,8 @@ mod tests {
                 busy_until = busy_until.max(now.saturating_sub(volume.burst)) + transfer;
                 in_flight.insert((busy_until.max(now) + volume.draw_latency(&mut rng), now, thread));
 
-                if (from + HALF..from + 2 * HALF).contains(&now) {
-                    let share = transfer.div_duration_f64(HALF);
+                if (from + half..from + length).contains(&now) {
+                    let share = transfer.div_duration_f64(half);
                     outcome.share_of_bandwidth += share;
                     outcome.share_of_reads += if threads[thread] == Bulk::Read { share } else { 0.0 };
                     outcome.longest_queue = outcome.longest_queue.max(busy_until.saturating_sub(now));
@@ -195,7 +205,7 @@ mod tests {
             let Some((ends, began, thread)) = in_flight.pop_first() else { return outcome };
             now = ends;
             budget.finish(tickets[thread], ends - began, now);
-            if now < from + 2 * HALF {
+            if now < from + length {
                 tickets[thread] = budget.request(threads[thread], LARGE, thread, now);
             }
         }
@@ -247,6 +257,13 @@ mod tests {
             }
             assert!(mean_share > 0.85, "{megabytes_per_second} MB/s, {latency:?}: {mean_share}");
         }
+    }
+
+    #[test]
+    fn a_volume_stays_busy_although_the_sizing_starts_over() {
+        let volume = Volume { megabytes_per_second: 500, latency: MS * 3, spread: 0.6, ..CLOUD };
+        let outcome = run_for(&mut Budget::new(), volume, &[Bulk::Read; 4], MS, Duration::from_secs(60));
+        assert!(outcome.share_of_bandwidth > 0.85 && outcome.longest_queue < MS * 20, "{outcome:?}");
     }
 
     #[test]

@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_from_the_page_cache_do_not_add_to_a_grown_budget() {
+    fn a_short_run_of_cached_reads_does_not_add_to_a_grown_budget() {
         let mut sizing = Sizing::new(Duration::ZERO);
         let now = observe_steps(&mut sizing, Duration::ZERO, 100, MS);
         let grown = sizing.bytes();
