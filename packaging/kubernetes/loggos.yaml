@@ -9,7 +9,7 @@ metadata:
     app.kubernetes.io/instance: "loggos"
     app.kubernetes.io/component: server
     app.kubernetes.io/part-of: loggos
-    app.kubernetes.io/version: "0.9.0"
+    app.kubernetes.io/version: "0.10.0"
 spec:
   maxUnavailable: 1
   selector:
@@ -24,7 +24,7 @@ metadata:
     app.kubernetes.io/instance: "loggos"
     app.kubernetes.io/component: server
     app.kubernetes.io/part-of: loggos
-    app.kubernetes.io/version: "0.9.0"
+    app.kubernetes.io/version: "0.10.0"
 spec:
   clusterIP: None
   # No server is ready before it has found the others, and one that is not ready may still serve clients.
@@ -46,7 +46,7 @@ metadata:
     app.kubernetes.io/instance: "loggos"
     app.kubernetes.io/component: server
     app.kubernetes.io/part-of: loggos
-    app.kubernetes.io/version: "0.9.0"
+    app.kubernetes.io/version: "0.10.0"
 spec:
   serviceName: loggos
   replicas: 3
@@ -62,7 +62,7 @@ spec:
         app.kubernetes.io/instance: loggos
         app.kubernetes.io/name: loggos
         app.kubernetes.io/part-of: loggos
-        app.kubernetes.io/version: 0.9.0
+        app.kubernetes.io/version: 0.10.0
     spec:
       affinity:
         podAntiAffinity:
@@ -131,7 +131,7 @@ spec:
           value: json
         - name: LOGGOS_CLIENT_CONFIG
           value: /dev/null
-        image: loggos:0.9.0
+        image: loggos:0.10.0
         livenessProbe:
           failureThreshold: 6
           httpGet:
@@ -211,7 +211,7 @@ metadata:
     app.kubernetes.io/instance: "loggos"
     app.kubernetes.io/component: server
     app.kubernetes.io/part-of: loggos
-    app.kubernetes.io/version: "0.9.0"
+    app.kubernetes.io/version: "0.10.0"
 spec:
   podSelector:
     matchLabels: {app.kubernetes.io/name: loggos}

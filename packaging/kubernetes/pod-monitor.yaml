@@ -9,7 +9,7 @@ metadata:
     app.kubernetes.io/instance: loggos
     app.kubernetes.io/name: loggos
     app.kubernetes.io/part-of: loggos
-    app.kubernetes.io/version: 0.9.0
+    app.kubernetes.io/version: 0.10.0
 spec:
   selector:
     matchLabels: {app.kubernetes.io/name: loggos}
