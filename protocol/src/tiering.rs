@@ -89,7 +89,8 @@ pub struct TierFacts {
     /// The requested partitions that the client may describe.
     pub topics: BTreeMap<TopicName, BTreeMap<PartitionId, PartitionTier>>,
     /// By topic id, the log ends of the fenced partitions that the broker leads and has committed in full.
-    /// `None` from a broker of release 0.8.0, which ignores [`TierQuery::fence`].
+    /// `None` only if the query has no [`TierQuery::fence`]: a broker of 0.9.0 stops waiting for a leader
+    /// that leaves the field out, and its last snapshot could then lack records.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fenced_ends: Option<BTreeMap<String, BTreeMap<PartitionId, Offset>>>,
 }
@@ -204,8 +205,8 @@ pub struct ForkReport {
     pub snapshot: Option<SnapshotFacts>,
     /// With [`AT_DELETION`], the last snapshot of a topic that had the source's name before it.
     pub predecessor: Option<SnapshotFacts>,
-    /// The id of the topic that the fork was made from; `None` from a broker of release 0.8.0.
-    pub source_id: Option<String>,
+    /// The id of the topic that the fork was made from.
+    pub source_id: String,
     /// Whether the snapshot has records that the source has deleted since, and that the client may not get.
     pub omits_deleted: bool,
     /// The fork's partitions, in order.

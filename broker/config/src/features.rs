@@ -11,7 +11,7 @@ pub const TRANSACTION_VERSION: &str = "transaction.version";
 /// The features of every broker since 0.7.0, each with its highest level. This version uses them without a
 /// check, and so joins no cluster in which a live broker lacks one.
 ///
-/// Every registration must name them all, or brokers of 0.7.0 and 0.8.0 take its broker for an older one.
+/// Every registration must name them all: a broker of 0.9.0 doesn't start while a live broker lacks any.
 pub const BASELINE: &[(&str, i16)] = &[
     ("loggos.balance", 1),
     ("loggos.compaction", 1),

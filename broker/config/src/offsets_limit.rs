@@ -1,9 +1,7 @@
 //! How many committed offsets and share partitions each broker may hold under `loggos.group.offsets.max`.
 
-use std::collections::BTreeSet;
-
+use crate::BrokerConfig;
 use crate::keys::broker::loggos_group_offsets_max;
-use crate::{BrokerConfig, Key};
 
 /// The default for share partitions, and for offsets however little memory the coordinator has.
 pub const LEAST_DEFAULT: usize = 200_000;
@@ -41,7 +39,7 @@ impl BrokerLimits {
     /// The shares of each of so many `brokers`.
     ///
     /// Memory lowers only the built-in default. The brokers' agreement holds that default back while one of
-    /// them has a lower one, as those of 0.8.0 do, which would evict the groups beyond their own.
+    /// them has a lower limit.
     pub fn new(configs: &BrokerConfig, brokers: usize, memory: CoordinatorMemory) -> Self {
         let limit = configs.loggos_group_offsets_max;
         let share = limit / divisor(brokers);
@@ -65,14 +63,6 @@ impl BrokerLimits {
 /// By how much the limit exceeds the share of each of so many `brokers`.
 pub fn divisor(brokers: usize) -> usize {
     brokers.clamp(1, DIVISOR_MAX)
-}
-
-/// Whether the brokers' `values` for `key` are just the built-in limits of 0.8.0 and of this release.
-/// Every rolling upgrade has that difference, and ends it without an operator.
-pub fn differs_only_by_release(key: &Key, values: &BTreeSet<&String>) -> bool {
-    let earlier = LEAST_DEFAULT.to_string();
-    let is_built_in = |value: &&String| **value == earlier || Some(value.as_str()) == key.default;
-    key.name == loggos_group_offsets_max.name && values.iter().all(is_built_in)
 }
 
 /// The warning of a restore or an import that brings more `offsets` than `limit`.
@@ -122,16 +112,9 @@ mod tests {
     }
 
     #[test]
-    fn the_agreement_with_older_brokers_holds_the_default_back() {
+    fn an_agreement_on_a_lower_limit_holds_the_default_back() {
         let agreed = ConfigSources { agreed: limit_of("200000"), ..ConfigSources::default() };
         assert_eq!(limits(agreed, 1, Bytes(64 * GIB)), (200_000, 200_000));
-    }
-
-    #[test]
-    fn an_upgrade_is_no_disagreement_but_another_limit_is() {
-        let [earlier, present, other] = ["200000", "1000000", "300000"].map(String::from);
-        assert!(differs_only_by_release(loggos_group_offsets_max, &[&earlier, &present].into()));
-        assert!(!differs_only_by_release(loggos_group_offsets_max, &[&other, &present].into()));
     }
 
     #[test]

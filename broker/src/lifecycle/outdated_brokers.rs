@@ -42,8 +42,8 @@ pub(super) async fn await_departure(registry: &Registry, me: Option<BrokerId>) -
                 log_at = Instant::now() + LOG_INTERVAL;
                 tracing::warn!(
                     "broker {broker} runs Loggos 0.6.0 or older, so this broker waits until it has left. Either \
-                     upgrade one server at a time to 0.8.0 first, beginning with this one, or stop all servers and \
-                     start them on this release"
+                     upgrade one server at a time to 0.8.0 and then to 0.9.0 first, beginning with this one, or stop \
+                     all servers and start them on this release"
                 );
             }
             Ok(Some(_)) => {}

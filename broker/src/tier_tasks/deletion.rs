@@ -147,18 +147,16 @@ async fn fence(peers: &mut TierPeers<'_>, metadata: &Metadata, topics: &[TopicId
         for topic in topics.iter().filter_map(|id| metadata.view().topic_by_id(*id).cloned()) {
             let key = topic.id.to_string();
             let mut ends = BTreeMap::new();
-            let mut has_older_leader = false;
             for (id, partition) in topic.partitions.iter() {
-                let Some(facts) = responses.get(&partition.leader) else { continue };
-                match &facts.fenced_ends {
-                    Some(all) => ends.extend(all.get(&key).and_then(|ends| Some((*id, *ends.get(id)?)))),
-                    None => has_older_leader = true,
+                let of_leader = responses.get(&partition.leader).and_then(|facts| facts.fenced_ends.as_ref());
+                if let Some(end) = of_leader.and_then(|all| all.get(&key)?.get(id)) {
+                    ends.insert(*id, *end);
                 }
             }
 
             if ends.len() == topic.partitions.len() {
                 fenced.insert(topic.id, ends);
-            } else if !fenced.contains_key(&topic.id) && !has_older_leader {
+            } else if !fenced.contains_key(&topic.id) {
                 is_worth_waiting = true;
             }
         }

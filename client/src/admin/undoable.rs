@@ -33,8 +33,8 @@ pub struct RecordDeletion {
 impl RecordDeletion {
     /// Notes a leader's result for one partition.
     fn note(&mut self, undo: Option<Undo>, is_done: bool) {
-        // In a tiered topic, a leader that is done and names no undo is of an earlier release. Its deletion
-        // may precede every snapshot that the others name.
+        // In a tiered topic, a leader that is done and names no undo has not seen the topic as tiered. Its
+        // deletion may precede every snapshot that the others name.
         self.undo = match (self.undo, undo) {
             (Some(known), Some(undo)) => Some(known.and(undo)),
             (Some(_), None) if is_done => Some(Undo::default()),

@@ -2,7 +2,6 @@
 //! entries, by polling the voters' wall clocks (decision 0055). Every server polls, so that a new leader
 //! knows the time at once.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -25,9 +24,6 @@ pub(super) struct EnsembleClock {
     /// The membership whose servers were asked for their wall clocks in the last poll.
     config: Arc<EnsembleConfig>,
     requests: JoinSet<Option<(ServerId, i64)>>,
-    /// The servers that responded to the last poll of their clocks. A response shows that the server's
-    /// version can apply [`TreeCommand::Rewind`].
-    responders: BTreeSet<ServerId>,
 }
 
 fn reading(now: ClockReadings) -> Reading {
@@ -52,7 +48,6 @@ impl EnsembleClock {
         let identity = replica.identity;
         while let Some(response) = self.requests.try_join_next() {
             let Ok(Some((server, wall))) = response else { continue };
-            self.responders.insert(server);
             if self.config.voters().contains(&server) {
                 self.agreement.record(wall, now);
             }
@@ -62,7 +57,6 @@ impl EnsembleClock {
             return;
         }
 
-        self.responders.clear();
         self.config = Arc::clone(replica.config());
         let peers = self.config.members.iter().filter(|member| member.id != identity.server);
         self.agreement.begin(1 + peers.clone().filter(|member| member.role.votes()).count(), now);
@@ -84,15 +78,7 @@ impl EnsembleClock {
     pub fn rewind(&self, replica: &TreeReplica, now: ClockReadings) -> Option<Bytes> {
         let time_ms = self.time_ms(now)?.max(self.timestamp_ms(now));
         let is_ahead = replica.tree.time_ms().saturating_sub(time_ms) > TOLERANCE_MS;
-        let mut peers = replica.config().members.iter().filter(|member| member.id != replica.identity.server);
-        if !is_ahead || !replica.leads_majority() {
-            return None;
-        }
-
-        // Propose `Rewind` only if all peers have responded to the clock poll, which shows that their version
-        // knows that entry. An older version would skip the entry as malformed, and its tree would differ.
-        let all_can_apply_it = peers.all(|member| self.responders.contains(&member.id));
-        all_can_apply_it.then(|| TreeCommand::Rewind.encode())
+        (is_ahead && replica.leads_majority()).then(|| TreeCommand::Rewind.encode())
     }
 
     pub fn set_gauge(&self, now: ClockReadings) {

@@ -208,8 +208,6 @@ pub struct WholePlan {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Wait {
-    /// The broker runs a version without a balancer, or last ran one. Only brokers up to 0.8.0 wait for that.
-    Upgrade { broker: BrokerId },
     /// The set of brokers has changed less than `loggos.balance.delay.ms` ago.
     Delay { left_ms: u64 },
     /// The broker has been absent, or its replicas stalled, for less than `loggos.balance.broker.timeout.ms`.
@@ -225,11 +223,6 @@ pub enum Wait {
 impl fmt::Display for Wait {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match *self {
-            Self::Upgrade { broker } => write!(
-                f,
-                "The balancer waits until broker {broker} is upgraded. If that broker is gone for good, run \
-                 `loggos broker drain {broker} --replicas`."
-            ),
             Self::Delay { left_ms } => write!(
                 f,
                 "The set of brokers has changed, so evening out waits another {} s. `loggos balance \

@@ -114,7 +114,6 @@ pub struct Plan {
 pub struct Obstacle {
     /// What the moves would be for.
     pub reason: Reason,
-    #[serde(flatten, with = "cause_fields")]
     pub cause: Cause,
     /// How many partitions it affects.
     pub partitions: usize,
@@ -147,29 +146,6 @@ pub enum Cause {
     RepairLimit,
     /// The partition would no longer survive some loss of a broker or a rack.
     WouldExpose,
-}
-
-/// Brokers up to 0.8.0 send some causes as `detail`, with the nearest one that 0.4.0 knew as `cause`.
-mod cause_fields {
-    use serde::{Deserialize, Deserializer, Serialize, Serializer};
-
-    use super::Cause;
-
-    #[derive(Serialize, Deserialize)]
-    struct Fields {
-        cause: Cause,
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        detail: Option<Cause>,
-    }
-
-    pub fn serialize<S: Serializer>(cause: &Cause, serializer: S) -> Result<S::Ok, S::Error> {
-        Fields { cause: *cause, detail: None }.serialize(serializer)
-    }
-
-    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Cause, D::Error> {
-        let Fields { cause, detail } = Fields::deserialize(deserializer)?;
-        Ok(detail.unwrap_or(cause))
-    }
 }
 
 /// What a broker holds.

@@ -57,7 +57,7 @@ pub const BALANCED_BY_DEFAULT: &str = "/cluster/balanced_by_default";
 pub const TOPIC_CONFIGS: &str = "/config/topics";
 /// Brokers' configs.
 pub const BROKER_CONFIGS: &str = "/config/brokers";
-/// Groups' configs. It exists once `share.version` and `streams.version` are finalized.
+/// Groups' configs. The first group config creates this node.
 pub const GROUP_CONFIGS: &str = "/config/groups";
 /// Subscriptions to clients' metrics.
 pub const CLIENT_METRICS_CONFIGS: &str = "/config/client-metrics";

@@ -6,7 +6,7 @@ use loggos_boxed::boxed;
 use loggos_client::ClientError;
 use loggos_client::admin::{Admin, Reassignment};
 use loggos_client::metadata::{Node, PartitionMetadata, TopicMetadata};
-use loggos_planner::messages::{Query, Status, Wait};
+use loggos_planner::messages::{Query, Status};
 use loggos_planner::{Broker, Cluster, Partition, Presence, Replicas, Topic};
 use loggos_protocol::ids::{BrokerId, PartitionId, TopicName, TopicPartition};
 
@@ -56,12 +56,6 @@ impl Layout {
 
     pub fn is_live(&self, id: BrokerId) -> bool {
         self.cluster.brokers.get(&id).is_some_and(|broker| broker.presence == Presence::Live)
-    }
-
-    /// Whether all brokers have a balancer, so that they obey states and throttles.
-    pub fn is_upgraded(&self) -> bool {
-        let Some(status) = &self.status else { return false };
-        !status.waits.iter().any(|wait| matches!(wait, Wait::Upgrade { .. }))
     }
 }
 

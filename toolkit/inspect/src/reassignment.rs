@@ -66,10 +66,10 @@ impl ReassignPlan {
         if let Some(dead) = brokers.iter().find(|broker| !layout.is_live(**broker) && !has_replica(broker)) {
             return Err(Failure::Usage(format!("--brokers: broker {dead} is not there")));
         }
-        if throttle.is_some() && !layout.is_upgraded() {
+        if throttle.is_some() && layout.status.is_none() {
             return Err(Failure::usage(
-                "--throttle needs a balancer on every broker: finish the upgrade of Loggos, or set Kafka's \
-                 *.replication.throttled.* configs instead",
+                "--throttle needs a balancer, which this cluster lacks: set Kafka's *.replication.throttled.* \
+                 configs instead",
             ));
         }
 

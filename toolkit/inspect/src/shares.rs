@@ -83,10 +83,7 @@ impl Inspector {
                 *expired_locks.entry(id).or_default() += locks;
             }
 
-            // A broker before 0.8.0 shows the order only by its blocked records.
-            if queues.values().any(|queue| queue.is_ordered)
-                || facts.values().any(|one| one.blocked.is_some())
-            {
+            if queues.values().any(|queue| queue.is_ordered) {
                 group.order = Some("key");
             }
 

@@ -19,7 +19,7 @@ use loggos_runtime::options::Bootstrap;
 use loggos_runtime::terminal;
 use serde_json::json;
 
-use crate::follower::{Follower, stops_everything};
+use crate::follower::Follower;
 use crate::json::{self, Shown};
 use crate::{Failure, table};
 
@@ -104,7 +104,7 @@ async fn plan(options: &Options) -> Result<(), Failure> {
 
     balancer.balance_once().await?;
     let follower = Follower::new(&cluster, balancer, plan.bytes);
-    let last = follower.until(|status| Ok(!status.is_requested)).await?;
+    follower.until(|status| Ok(!status.is_requested)).await?;
 
     // Only a plan shows what is left, because the mode may hide it from a plain status.
     let mut after = Balancer::of_controller(&cluster).await?.require_status(Query::WITH_PLAN).await?;
@@ -112,9 +112,6 @@ async fn plan(options: &Options) -> Result<(), Failure> {
     let mut problems = blocking(&left.obstacles);
     if left.move_count > 0 {
         problems.push(format!("The plan still has {}; repeat this command.", count(left.move_count, "move")));
-    }
-    if last.waits.iter().any(stops_everything) {
-        problems.extend(last.waits.iter().map(ToString::to_string));
     }
 
     if options.json {
@@ -181,9 +178,6 @@ fn print_hints(status: &Status, plan: &WholePlan) -> Result<(), Failure> {
     let mut out = terminal::stdout();
     for obstacle in &plan.obstacles {
         writeln!(out, "{obstacle}")?;
-    }
-    for wait in status.waits.iter().filter(|wait| stops_everything(wait)) {
-        writeln!(out, "{wait}")?;
     }
     if plan.move_count > 0 {
         writeln!(

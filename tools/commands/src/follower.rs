@@ -9,7 +9,7 @@ use loggos_client::{ClientError, Cluster};
 use loggos_inspect::Balancer;
 use loggos_inspect::model::balance::{STALL_MS, explanations};
 use loggos_planner::Cause;
-use loggos_planner::messages::{Query, Status, Wait};
+use loggos_planner::messages::{Query, Status};
 use loggos_runtime::telemetry::complain;
 use tokio::time::{Instant, sleep};
 
@@ -22,11 +22,6 @@ const OUTAGE_TIMEOUT: Duration = Duration::from_secs(60);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// An obstacle that ends sooner, such as the missing report of a new partition, is not mentioned.
 const QUIET_TIME: Duration = Duration::from_secs(2);
-
-/// Whether the balancer moves nothing while it waits for this.
-pub const fn stops_everything(wait: &Wait) -> bool {
-    matches!(wait, Wait::Upgrade { .. })
-}
 
 pub struct Follower<'a> {
     cluster: &'a Cluster,
@@ -112,9 +107,8 @@ impl<'a> Follower<'a> {
             return;
         }
 
-        let waits = status.waits.iter().filter(|wait| stops_everything(wait)).map(ToString::to_string);
         let obstacles = status.obstacles.iter().filter(|obstacle| obstacle.cause != Cause::Pinned);
-        for sentence in waits.chain(obstacles.map(ToString::to_string)) {
+        for sentence in obstacles.map(ToString::to_string) {
             if self.mentioned.insert(sentence.clone()) {
                 self.bar.suspend(|| complain(&sentence));
             }

@@ -167,10 +167,10 @@ impl Fork {
     /// moves no log start, so its gaps don't count.
     async fn in_neither_topic(&self, admin: &Admin, report: &ForkReport) -> Vec<String> {
         let source = &self.source;
-        // An undelete's source is gone, and a broker of release 0.8.0 doesn't say which topic it has forked.
-        let (Moment::At(_), Some(source_id)) = (self.moment, &report.source_id) else { return Vec::new() };
+        // An undelete's source is gone.
+        let Moment::At(_) = self.moment else { return Vec::new() };
         let topic = match admin.describe_topic(source).await {
-            Ok(topic) if topic.id.to_string() == *source_id => topic,
+            Ok(topic) if topic.id.to_string() == report.source_id => topic,
             Ok(_) => return Vec::new(),
             Err(error) if error.code() == Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION) => return Vec::new(),
             Err(error) => return vec![format!("{source}, unknown offsets: {error}")],

@@ -225,9 +225,8 @@ fn interval_after(status: &Status, delay: Duration) -> Duration {
         return BUSY_INTERVAL;
     }
 
-    let ends_of_waits = status.waits.iter().filter_map(|wait| match wait {
-        Wait::Delay { left_ms } | Wait::Timeout { left_ms, .. } => Some(Duration::from_millis(*left_ms)),
-        Wait::Upgrade { .. } => None,
+    let ends_of_waits = status.waits.iter().map(|wait| match wait {
+        Wait::Delay { left_ms } | Wait::Timeout { left_ms, .. } => Duration::from_millis(*left_ms),
     });
     ends_of_waits.fold(delay.clamp(BUSY_INTERVAL, IDLE_INTERVAL), Duration::min)
 }

@@ -177,6 +177,11 @@ impl Admin {
                 return Ok(None);
             }
 
+            // The groups' parent node is no root of the registry, so the first group config creates it.
+            if version.is_none() && path.starts_with(path::GROUP_CONFIGS) {
+                self.registry.session().create_if_absent(path::GROUP_CONFIGS, b"").await?;
+            }
+
             match self.registry.set_configs(path, &after, version).await {
                 Ok(()) => {
                     log_changes(path, &before, &after);

@@ -39,7 +39,6 @@ mod upgrade;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use loggos_boxed::boxed;
@@ -174,9 +173,6 @@ pub struct Admin {
     /// The configs that the broker was started with. The next field is the time of that start.
     start: Arc<Configs>,
     started: Instant,
-    /// Whether the registry is known to have the parent node of all group configs. Older brokers enable share
-    /// and streams groups only once that node exists, so `finalize_group_types` creates it.
-    are_group_types_finalized: Arc<AtomicBool>,
     declared_topics: DeclaredTopics,
 }
 
@@ -192,7 +188,6 @@ impl Admin {
             placer: Arc::default(),
             start,
             started,
-            are_group_types_finalized: Arc::default(),
             declared_topics: DeclaredTopics::default(),
         }
     }

@@ -1,16 +1,12 @@
-//! Feature gates for rolling upgrades: checks that all brokers support a feature, and creates the node that
-//! enables share and streams groups (decision 0058).
-
-use std::sync::atomic::Ordering;
+//! Feature gates for rolling upgrades: checks that all brokers support a feature (decision 0058).
 
 use loggos_boxed::boxed;
 use loggos_protocol::ids::BrokerId;
-use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::registry::path;
 use loggos_protocol::registry::record::{LifeRecord, Record};
 use loggos_registry::RegistryError;
 
-use super::{Admin, AdminError};
+use super::Admin;
 use crate::metadata::ClusterView;
 
 #[derive(Debug, thiserror::Error)]
@@ -40,30 +36,6 @@ impl Admin {
                 return Err(FeatureError::Unsupported { feature, broker });
             }
         }
-        Ok(())
-    }
-
-    /// Creates the registry node that is the parent of all group configs, before a share group, a streams
-    /// group or a group config is first used. Brokers of releases 0.7.0 and 0.8.0, which may still run during
-    /// a rolling upgrade, enable these three features only once that node exists.
-    ///
-    /// # Errors
-    ///
-    /// `COORDINATOR_NOT_AVAILABLE`, which clients retry.
-    #[boxed]
-    pub async fn finalize_group_types(&self) -> Result<(), AdminError> {
-        if self.are_group_types_finalized.load(Ordering::Relaxed) {
-            return Ok(());
-        }
-
-        let session = self.registry.session();
-        let unavailable =
-            |error: RegistryError| AdminError::new(ErrorCode::COORDINATOR_NOT_AVAILABLE, error.to_string());
-        if session.get_latest(path::GROUP_CONFIGS).await.map_err(unavailable)?.is_none() {
-            session.create_if_absent(path::GROUP_CONFIGS, b"").await.map_err(unavailable)?;
-        }
-
-        self.are_group_types_finalized.store(true, Ordering::Relaxed);
         Ok(())
     }
 }

@@ -17,7 +17,7 @@ use std::time::Duration;
 use loggos_boxed::boxed;
 use loggos_config::agreement::{self, Changed, Proposal};
 use loggos_config::keys::topic::{min_insync_replicas, retention_bytes, retention_ms};
-use loggos_config::{ConfigSources, Configs, offsets_limit};
+use loggos_config::{ConfigSources, Configs};
 use loggos_protocol::facts::DifferingDefault;
 use loggos_protocol::ids::BrokerId;
 use loggos_protocol::registry::path;
@@ -156,7 +156,7 @@ impl TopicDefaults {
             }
 
             let values: BTreeSet<_> = difference.brokers.keys().chain(&difference.in_effect).collect();
-            if values.len() > 1 && !offsets_limit::differs_only_by_release(key, &values) {
+            if values.len() > 1 {
                 differences.push(difference);
             }
         }

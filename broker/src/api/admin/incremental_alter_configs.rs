@@ -204,10 +204,7 @@ pub(super) async fn entity(
         }
         GROUP if name.is_empty() => Err(invalid_request("Default group resources are not allowed.")),
         GROUP if name.len() > GROUP_ID_MAX => Err(invalid_request("The group id is too long.")),
-        GROUP => {
-            context.admin.finalize_group_types().await?;
-            Ok(ConfigEntity::Group(GroupId::new(name)))
-        }
+        GROUP => Ok(ConfigEntity::Group(GroupId::new(name))),
         BROKER if name.is_empty() => Ok(ConfigEntity::Broker(None)),
         BROKER => {
             let integer = || invalid_request(format!("Node id must be an integer, but it is: {name}"));

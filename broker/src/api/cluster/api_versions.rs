@@ -22,8 +22,8 @@ pub(super) const FEATURE_LEVELS: [(&str, i16); 5] = [
     (STREAMS_VERSION, 1),
     (TRANSACTION_VERSION, 2),
 ];
-/// The epoch of the finalized features. Clients use the features with the highest epoch. Brokers of 0.8.0
-/// send the same epoch with the same features.
+/// The epoch of the finalized features. Clients use the features with the highest epoch, so a change
+/// of [`FEATURE_LEVELS`] needs a higher one.
 const FEATURES_EPOCH: i64 = 2;
 
 pub(crate) fn handle(context: &RequestContext, request: ApiVersionsRequest) -> ApiVersionsResponse {

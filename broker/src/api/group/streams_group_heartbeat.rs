@@ -73,7 +73,6 @@ async fn heartbeat(
 
     let member = request.member_id.clone();
     let beat = Box::new(StreamsHeartbeat::new(request, context.client_id_and_host(), clock::now())?);
-    context.admin.finalize_group_types().await.map_err(|error| (error.code, error.message))?;
 
     match context
         .groups

@@ -83,10 +83,7 @@ pub(crate) async fn handle(
     }
 
     let group = GroupId::new(request.group_id.as_str());
-    let altered = match context.admin.finalize_group_types().await {
-        Ok(()) => context.groups.alter_share_offsets(&group, &context.user(), starts).await,
-        Err(error) => Err((error.code, error.message)),
-    };
+    let altered = context.groups.alter_share_offsets(&group, &context.user(), starts).await;
     let response = AlterShareGroupOffsetsResponse::default();
     match altered {
         Ok(()) => response.with_responses(results),

@@ -56,14 +56,6 @@ async fn heartbeat(
     request: ShareGroupHeartbeatRequest,
 ) -> Result<HeartbeatReply, GroupRejection> {
     check(&request).map_err(|message| (ErrorCode::INVALID_REQUEST, message.to_owned()))?;
-    if request.member_epoch == JOINING
-        && let Err(error) = context.admin.finalize_group_types().await
-    {
-        // Log the error on the broker, because clients retry the heartbeat without showing the error to their
-        // user.
-        context.log_error_with(error.code, "a new member of a share group", &error);
-        return Err((error.code, error.message));
-    }
 
     let (client_id, client_host) = context.client_id_and_host();
     let beat = ShareHeartbeat {

@@ -501,7 +501,7 @@ fn report(source: &ForkSource, shares: &[ForkedHead]) -> ForkReport {
     report.snapshot = source.snapshot.as_ref().map(|kept| snapshot_facts(&kept.summary));
     report.predecessor =
         source.snapshot.as_ref().and_then(|kept| kept.predecessor.as_ref()).map(snapshot_facts);
-    report.source_id = Some(source.id.to_string());
+    report.source_id = source.id.to_string();
     report.omits_deleted = shares.iter().any(|share| share.omits_deleted);
     report.partitions.extend(shares.iter().map(|ForkedHead { head, source_end, .. }| {
         let mut one = ForkedPartition::default();

@@ -162,24 +162,18 @@ impl Plan {
         Self { is_audited_here: true, ..self }
     }
 
-    /// Identifies the plan that a user has seen.
-    fn digest(&self) -> String {
+    /// The value of the parameter `plan`: a digest of what the user has seen, the nonce, and the carried
+    /// numbers.
+    fn name(&self, nonce: Nonce) -> String {
         let carried: String = self.carried.iter().map(|number| format!(".{number}")).collect();
         let digest = crc32fast::hash(format!("{}{carried}", self.title).as_bytes()) ^ self.pinned.0;
-        format!("{digest:08x}{carried}")
+        format!("{digest:08x}-{nonce}{carried}")
     }
 
-    /// The value of the parameter `plan`: the digest, with the nonce before the carried numbers.
-    fn name(&self, nonce: Nonce) -> String {
-        let mut name = self.digest();
-        name.insert_str(name.find('.').unwrap_or(name.len()), &format!("-{nonce}"));
-        name
-    }
-
-    /// Whether the request names another plan. That of a server of release 0.8.0 has no nonce.
+    /// Whether the request names another plan.
     pub fn is_outdated(&self, request: &Request) -> bool {
-        let current = nonce_of(request).map_or_else(|| self.digest(), |nonce| self.name(nonce));
-        request.given("plan").is_some_and(|seen| seen != current)
+        let Some(seen) = request.given("plan") else { return false };
+        nonce_of(request).is_none_or(|nonce| seen != self.name(nonce))
     }
 
     fn report(&self, nonce: Nonce) -> PlanReport {
