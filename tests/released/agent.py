@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """An agent that was stopped in an outage, and the server with what it had delivered. See state.py for the usage.
 
-The spool alone has the lines of a deleted file. The release's own client has compressed all batches with lz4.
+The spool alone has the lines of a deleted file. The release's own client has compressed all batches with its default codec.
 """
 
 import json
@@ -35,7 +35,8 @@ DELETED = [*(f"of a deleted file {number}" for number in range(1000)), LONG_LINE
 SPOOLED = [f"spooled {number}" for number in range(1000)]
 FIRST_HALF, SECOND_HALF = "begun before the stop, ", "and ended after it"
 # The low bits of a batch's attributes, which end at its byte 22, name its codec.
-CODEC_BYTE, CODEC_BITS, LZ4 = 22, 7, 3
+CODEC_BYTE, CODEC_BITS, GZIP, LZ4 = 22, 7, 1, 3
+DEFAULT_CODEC = LZ4 if state.RELEASE.name == "6ad0ac6" else GZIP
 
 
 def append(lines: list[str], end: str = "") -> None:
@@ -64,7 +65,7 @@ def await_spooled(http: str, count: int) -> None:
 
 
 def write() -> None:
-    Path("agent.toml").write_text(f'compression = "lz4"\n{CONFIG}')
+    Path("agent.toml").write_text(CONFIG)
     broker = server.start(state.LOGGOS, "data")
     state.keep_for_ever(broker)
     state.tool(broker, "topic", "create", "logs", "--partitions", "1")
@@ -85,14 +86,12 @@ def write() -> None:
             agent.terminate()
     same("the agent's exit code", 0, agent.returncode)
 
-    # A later release goes on with its own default compression.
-    Path("agent.toml").write_text(CONFIG)
     state.pack("data", "state", "agent.toml", str(LOG))
 
 
 def check() -> None:
     (segment,) = Path("data/broker/logs-0").glob("*.log")
-    same("the codec of the first stored batch", LZ4, segment.read_bytes()[CODEC_BYTE] & CODEC_BITS)
+    same("the codec of the first stored batch", DEFAULT_CODEC, segment.read_bytes()[CODEC_BYTE] & CODEC_BITS)
     broker = server.start(state.LOGGOS, "data")
     same("the delivered lines", DELIVERED, consumed(broker))
 

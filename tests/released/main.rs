@@ -63,7 +63,7 @@ mod with_peers {
     }
 
     #[test]
-    fn released_agents_lz4_batches_are_read_and_their_spools_are_sent_once() {
+    fn released_agents_batches_are_read_and_their_spools_are_sent_once() {
         for_each_release("agent.py", "agent.tar.zst");
     }
 

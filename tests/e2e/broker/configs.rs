@@ -1,4 +1,4 @@
-//! A few hundred config requests, sent to our server and to Apache Kafka 4.3.1: how a value may be written,
+//! A few hundred config requests, sent to our server and to Apache Kafka 4.4.0: how a value may be written,
 //! how it is read back, and what is rejected with which message. `configs.txt` has Kafka's responses. `make
 //! interop` checks it against Kafka, and with `LOGGOS_CONFIGS=write` regenerates it.
 

@@ -2,9 +2,7 @@
 
 use std::process::Command;
 
-use loggos_harness::{
-    Addresses, DEADLINE, Release, STEADY, Server, binary, eventually, loggos_ok, released_binary,
-};
+use loggos_harness::{Addresses, DEADLINE, STEADY, Server, binary, eventually, loggos_ok, released_binary};
 use rdkafka::consumer::Consumer;
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
 use rdkafka::{Offset, TopicPartitionList};
@@ -55,7 +53,7 @@ fn assert_all_is_there(bootstrap: &str) {
 }
 
 fn downgrade_after(end: impl Fn(&mut Server)) {
-    let (Some(released), scratch) = (released_binary(Release::Last), Scratch::new()) else { return };
+    let (Some(released), scratch) = (released_binary(), Scratch::new()) else { return };
     let mut server = Server::at(&scratch.path("data"), Addresses::free(), Vec::new(), &STEADY);
     let bootstrap = server.bootstrap();
     let topic = |words: &str| scratch.ok(&format!("topic {words} --bootstrap {bootstrap}"));

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use loggos_harness::brokers::produce_request;
 use loggos_harness::disk_image::FileSystem;
 use loggos_harness::wire::Client;
-use loggos_harness::{Addresses, Release, Server, binary, eventually, loggos_ok, released_binary};
+use loggos_harness::{Addresses, Server, binary, eventually, loggos_ok, released_binary};
 use loggos_protocol::batch::{BatchBuilder, BatchOptions, RecordView};
 use loggos_protocol::ids::Timestamp;
 
@@ -153,7 +153,7 @@ fn power_cuts_lose_nothing_while_the_journal_grows_and_shrinks() {
 #[test]
 #[ignore = "needs the last release: make upgrades"]
 fn upgrade_and_go_back_with_a_grown_journal() {
-    let Some(released) = released_binary(Release::Last) else { return };
+    let Some(released) = released_binary() else { return };
     let Some(mut machine) = Machine::new(FileSystem::Xfs, released.clone()) else { return };
     machine.produce_until(|files| files >= 2);
     machine.cut_power();

@@ -10,8 +10,8 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use loggos_harness::{
-    Addresses, Process, Release, Server, binary, eventually, http_get, is_root, loggos, loggos_ok,
-    released_binary, wrapped,
+    Addresses, Process, Server, binary, eventually, http_get, is_root, loggos, loggos_ok, released_binary,
+    wrapped,
 };
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
@@ -70,21 +70,20 @@ pub(super) struct World {
 
 impl World {
     pub(super) fn make(count: usize) -> Option<Self> {
-        Self::start(None, count, false)
+        Self::start(&binary(), count, false)
     }
 
-    /// The same, with servers of a release.
-    pub(super) fn released(release: Release, count: usize) -> Option<Self> {
-        Self::start(Some(release), count, false)
+    /// The same, with servers of the last release.
+    pub(super) fn released(count: usize) -> Option<Self> {
+        Self::start(&released_binary()?, count, false)
     }
 
     /// The same, with a directory store. Topics are tiered, and keep a second of records locally.
     pub(super) fn tiered(count: usize) -> Option<Self> {
-        Self::start(None, count, true)
+        Self::start(&binary(), count, true)
     }
 
-    fn start(release: Option<Release>, count: usize, is_tiered: bool) -> Option<Self> {
-        let binary = release.map_or_else(|| Some(binary()), released_binary)?;
+    fn start(binary: &Path, count: usize, is_tiered: bool) -> Option<Self> {
         if !is_root() {
             return None;
         }
@@ -150,7 +149,7 @@ impl World {
                 }
                 let mut server =
                     Server::at(&data_dir, addresses, network.wrapper_with_names(at, &hosts_file), &options);
-                server.binary.clone_from(&binary);
+                binary.clone_into(&mut server.binary);
                 server.log_file = Some(logs.path().join(format!("server-{id}.log")));
                 server
             })

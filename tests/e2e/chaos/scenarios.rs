@@ -6,7 +6,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 
 use loggos_harness::cluster::segments;
-use loggos_harness::{Release, binary, eventually, released_binary};
+use loggos_harness::{binary, eventually, released_binary};
 
 use super::compacted_transactions::{self, CompactedTransactions};
 use super::log_dirs::Moves;
@@ -145,20 +145,20 @@ fn upgrade_a_released_cluster_upgrades_one_server_at_a_time() {
 #[test]
 #[ignore = "needs a released binary: make upgrades"]
 fn upgrade_of_two_of_three_servers_can_be_taken_back() {
-    let Some(released) = released_binary(Release::Last) else { return };
+    let Some(released) = released_binary() else { return };
     replace_under_load(upgrade_and_downgrade(&released, &[0, 1]));
 }
 
 #[test]
 #[ignore = "needs a released binary: make upgrades"]
 fn upgrade_of_all_servers_can_be_taken_back() {
-    let Some(released) = released_binary(Release::Last) else { return };
+    let Some(released) = released_binary() else { return };
     replace_under_load(upgrade_and_downgrade(&released, &[0, 1, 2]));
 }
 
 /// Starts three servers of the last release, and restarts one at a time with another binary.
 fn replace_under_load(restarts: Vec<(usize, PathBuf)>) {
-    let Some(world) = World::released(Release::Last, 3) else { return };
+    let Some(world) = World::released(3) else { return };
     survive(world, 0, Workload::Queues, |world, progress| {
         let work = || {
             let goal = progress() + 3_000;

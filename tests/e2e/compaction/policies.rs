@@ -1,15 +1,14 @@
 //! Compaction on one broker: changing policies, lags, keys, a full disk and the data of a release.
 
-use std::process::Command;
-
 use loggos_harness::cluster::segments;
-use loggos_harness::{Server, have, http_get, root};
+use loggos_harness::{Server, http_get};
 use loggos_protocol::batch::{BatchOptions, Compression};
 use loggos_protocol::kafka::ErrorCode;
 
 use super::topic::*;
 use crate::support::disk_image::Image;
-use crate::support::scratch::{Scratch, records};
+use crate::support::released_state;
+use crate::support::scratch::records;
 
 #[test]
 fn policies_change_at_run_time() {
@@ -87,30 +86,20 @@ mod as_root {
     }
 }
 
-mod with_peers {
-    use super::*;
-
-    #[test]
-    fn a_topic_that_the_release_stored_is_compacted() {
-        const STORED: &str = "kept.for_ever-1";
-        if !have("zstd") {
-            return;
-        }
-        let (scratch, archive) = (Scratch::new(), root().join("tests/released/fcea402/killed.tar.zst"));
-        let unpacked =
-            Command::new("tar").args(["--zstd", "-xf"]).arg(archive).current_dir(scratch.path("")).status();
-        assert!(unpacked.expect("tar starts").success());
-        let disabled = [&EAGER[..], &["--set", "log.cleaner.enable=false"]].concat();
-        let mut server = Server::start_in(&scratch.path("data"), &disabled);
-        alter(&server, STORED, &[COMPACT[1]]);
-        wait_until("the cleaner is off", || {
-            statuses(&server, STORED)[0]["state"] == "disabled by log.cleaner.enable"
-        });
-        let before = records(&server.bootstrap(), STORED, 500);
-        server.stop();
-        let server = Server::start_in(&scratch.path("data"), &EAGER);
-        wait_until_clean(&server, STORED);
-        // Its 13 keys take turns.
-        assert_eq!(records(&server.bootstrap(), STORED, 0), before[before.len() - 13..]);
-    }
+#[test]
+fn a_topic_that_the_release_stored_is_compacted() {
+    const STORED: &str = "kept.for_ever-1";
+    let scratch = released_state::unpack("fcea402/killed");
+    let disabled = [&EAGER[..], &["--set", "log.cleaner.enable=false"]].concat();
+    let mut server = Server::start_in(&scratch.path("data"), &disabled);
+    alter(&server, STORED, &[COMPACT[1]]);
+    wait_until("the cleaner is off", || {
+        statuses(&server, STORED)[0]["state"] == "disabled by log.cleaner.enable"
+    });
+    let before = records(&server.bootstrap(), STORED, 500);
+    server.stop();
+    let server = Server::start_in(&scratch.path("data"), &EAGER);
+    wait_until_clean(&server, STORED);
+    // Its 13 keys take turns.
+    assert_eq!(records(&server.bootstrap(), STORED, 0), before[before.len() - 13..]);
 }

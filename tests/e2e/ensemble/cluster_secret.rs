@@ -3,11 +3,10 @@
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::process::Command;
 use std::time::Duration;
 
 use loggos_harness::combined::cluster;
-use loggos_harness::{DEADLINE, STEADY, Server, eventually, free_port, http_get, loggos, loggos_ok, root};
+use loggos_harness::{DEADLINE, STEADY, Server, eventually, free_port, http_get, loggos, loggos_ok};
 use loggos_protocol::registry::policy_path::POLICY;
 use loggos_registry::{Registry, RegistryError, RegistrySecurity, SessionOptions};
 use loggos_trust::{ClusterSecret, ExchangeKey, Mode, Policy, Recipient, Trust};
@@ -15,6 +14,7 @@ use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
 use crate::support::doctor::{Doctor, Kind};
+use crate::support::released_state;
 use crate::support::scratch::{Running, Scratch};
 use crate::support::secured::{Traffic, wait_until_ready};
 
@@ -132,17 +132,7 @@ fn a_cluster_is_secured_and_opened_again_under_load() {
 
 #[test]
 fn released_data_is_secured_and_a_broker_alone_needs_the_secret() {
-    let scratch = Scratch::new();
-    let archive = std::fs::File::open(root().join("tests/released/fcea402/killed.tar.zst")).unwrap();
-    scratch.write("data.tar", zstd::decode_all(archive).unwrap());
-    assert!(
-        Command::new("tar")
-            .args(["xf", "data.tar"])
-            .current_dir(scratch.path(""))
-            .status()
-            .unwrap()
-            .success()
-    );
+    let scratch = released_state::unpack("fcea402/killed");
     let mut server = Server::start_in(&scratch.path("data"), &STEADY);
     let topics = loggos_ok(&["topic", "list", "--bootstrap", &server.bootstrap()]);
     assert_eq!(server.stop(), Some(0));

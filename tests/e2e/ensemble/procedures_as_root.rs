@@ -2,9 +2,7 @@
 
 use std::process::Command;
 
-use loggos_harness::{
-    Java, Release, binary, fetched, have, is_root, python, released_binary, root, zookeeper,
-};
+use loggos_harness::{Java, binary, fetched, have, is_root, python, released_binary, root, zookeeper};
 
 fn run(program: &str, arguments: &[&str]) {
     if !is_root() || !have("ip") || !have("unshare") || !have("mkfs.ext4") {
@@ -57,7 +55,7 @@ fn interop_the_balancer_relieves_a_full_disk_under_traffic() {
 #[ignore = "needs the released binary: make upgrades"]
 fn upgrade_the_guide_works_after_a_rolling_upgrade() {
     // The story takes that binary from the same variable.
-    if released_binary(Release::Last).is_some() {
+    if released_binary().is_some() {
         run("run.py", &["upgraded"]);
     }
 }

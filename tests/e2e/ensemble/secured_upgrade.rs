@@ -1,17 +1,17 @@
 //! A secured cluster of the released binary, upgraded one server at a time, and the way back. Those of older
-//! releases upgrade with all servers stopped.
+//! releases start from their stored states.
 
 use std::net::SocketAddr;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use loggos_harness::{Addresses, Release, STEADY, Server, binary, eventually, free_port, released_binary};
-use loggos_trust::ClusterSecret;
+use loggos_harness::{Addresses, STEADY, Server, binary, eventually, free_port, released_binary};
+use loggos_trust::{AUTHORITY_FILE, ClusterSecret};
 
 use crate::support::downgrade::upgrade_and_downgrade;
+use crate::support::released_state;
 use crate::support::scratch::Scratch;
-use crate::support::secured::{Traffic, wait_until_ready};
-use crate::support::stopped_upgrade::upgrade_with_all_stopped;
+use crate::support::secured::{Acknowledged, Traffic, wait_until_ready};
 
 fn succeeds(binary: &Path, scratch: &Scratch, line: &str) -> bool {
     let mut command = Command::new(binary);
@@ -34,12 +34,12 @@ fn server(binary: &Path, data_dir: &Path, flags: &str) -> Server {
     server
 }
 
-/// Three servers of a release, with the data directories `0` to `2`.
-fn start_secured_cluster(released: &Path, scratch: &Scratch) -> [Server; 3] {
+/// Three servers of this binary, with the data directories `0` to `2`.
+fn start_secured_cluster(binary: &Path, scratch: &Scratch) -> [Server; 3] {
     let peers = [(); 3].map(|()| format!("127.0.0.1:{}", free_port()));
     let mut servers = [0, 1, 2].map(|at| {
         let flags = format!("--secure --servers {} --peer-listen {}", peers.join(","), peers[at]);
-        server(released, &scratch.path(&at.to_string()), &flags)
+        server(binary, &scratch.path(&at.to_string()), &flags)
     });
     let logs = servers.each_mut().map(Server::spawn);
     servers.iter_mut().zip(logs).for_each(|(server, log)| server.wait_up(log));
@@ -95,7 +95,7 @@ fn assert_logins_stay_apart(servers: &[Server], scratch: &Scratch) {
 #[test]
 #[ignore = "needs the released binary: make upgrades"]
 fn upgrade_a_released_secured_cluster_upgrades_one_server_at_a_time() {
-    let (Some(released), scratch) = (released_binary(Release::Last), Scratch::new()) else { return };
+    let (Some(released), scratch) = (released_binary(), Scratch::new()) else { return };
     let mut servers = start_secured_cluster(&released, &scratch);
     create_users(&released, &scratch);
     let traffic = start_users_traffic(&scratch);
@@ -119,40 +119,34 @@ fn upgrade_a_released_secured_cluster_upgrades_one_server_at_a_time() {
 }
 
 #[test]
-#[ignore = "needs the binary of 56f79ce: make upgrades"]
-fn upgrade_a_stopped_secured_cluster_of_56f79ce_keeps_its_users_and_records() {
-    keep_users_and_records(Release::V0_4);
+fn a_stopped_secured_cluster_of_56f79ce_keeps_its_users_and_records() {
+    keep_users_and_records("56f79ce/secured");
 }
 
 #[test]
-#[ignore = "needs the binary of e2f3fbe: make upgrades"]
-fn upgrade_a_stopped_secured_cluster_of_e2f3fbe_keeps_its_users_and_records() {
-    keep_users_and_records(Release::E2f3fbe);
+fn a_stopped_secured_cluster_of_e2f3fbe_keeps_its_users_and_records() {
+    keep_users_and_records("e2f3fbe/secured");
 }
 
-fn keep_users_and_records(release: Release) {
-    let (Some(released), scratch) = (released_binary(release), Scratch::new()) else { return };
-    let mut servers = start_secured_cluster(&released, &scratch);
-    create_users(&released, &scratch);
-    let traffic = start_users_traffic(&scratch);
-    assert_files_work(&servers, &scratch);
-    let acknowledged = traffic.map(Traffic::stop);
-    assert!(acknowledged.iter().all(|sent| sent.count > 0));
-    let authority = std::fs::read(servers[0].ca_file()).expect("its authority");
+/// The state has what [`create_users`] creates, and the numbers below 100 in each topic.
+fn keep_users_and_records(archive: &str) {
+    let scratch = released_state::unpack(archive);
+    let authority = std::fs::read(scratch.path("0").join(AUTHORITY_FILE)).expect("its authority");
 
-    upgrade_with_all_stopped(&mut servers);
-    wait_until_ready(&scratch.path("0"), 6);
+    let servers = start_secured_cluster(&binary(), &scratch);
 
     assert_eq!(std::fs::read(servers[0].ca_file()).expect("its authority"), authority);
     assert_files_work(&servers, &scratch);
     assert_logins_stay_apart(&servers, &scratch);
-    acknowledged.iter().for_each(|sent| sent.assert_stored(&servers[0]));
+    for topic in ["orders", "events"] {
+        Acknowledged { topic, count: 100 }.assert_stored(&servers[0]);
+    }
 }
 
 #[test]
 #[ignore = "needs the released binary: make upgrades"]
 fn upgrade_of_a_secured_cluster_can_be_taken_back_with_its_new_users() {
-    let (Some(released), scratch) = (released_binary(Release::Last), Scratch::new()) else { return };
+    let (Some(released), scratch) = (released_binary(), Scratch::new()) else { return };
     let mut servers = start_secured_cluster(&released, &scratch);
     let start_traffic = |program: &Path, topic: &'static str, login: &str| {
         for command in [
@@ -185,7 +179,7 @@ fn upgrade_of_a_secured_cluster_can_be_taken_back_with_its_new_users() {
 #[test]
 #[ignore = "needs the released binary: make upgrades"]
 fn upgrade_a_released_secured_cluster_and_this_version_hand_each_other_the_secret() {
-    let Some(released) = released_binary(Release::Last) else { return };
+    let Some(released) = released_binary() else { return };
     for [first, second] in [[released.clone(), binary()], [binary(), released]] {
         let (scratch, peer) = (Scratch::new(), format!("127.0.0.1:{}", free_port()));
         let joins = format!("--join {peer} --peer-listen 127.0.0.1:{}", free_port());

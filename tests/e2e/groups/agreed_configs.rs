@@ -4,19 +4,20 @@ use std::time::{Duration, Instant};
 
 use loggos_harness::brokers::Brokers;
 use loggos_harness::cluster::{Cluster, brokers};
-use loggos_harness::{Addresses, Release, STEADY, Server, released_binary};
+use loggos_harness::{Addresses, STEADY, Server};
 use loggos_protocol::kafka::messages::OffsetFetchRequest;
 use loggos_protocol::kafka::messages::offset_fetch_request::OffsetFetchRequestGroup;
 
 use super::error_codes::{code, commit_of, group};
 use super::upgrade::on_coordinator;
 use crate::support::doctor::{Doctor, Kind};
+use crate::support::released_state;
 use crate::support::scratch::Scratch;
-use crate::support::stopped_upgrade::upgrade_with_all_stopped;
 
 const TOPIC: &str = "orders";
 /// Enough that every broker coordinates some.
 const JOBS: usize = 16;
+const CENTURY_MINUTES: u32 = 100 * 365 * 24 * 60;
 
 fn commit(brokers: &Brokers, id: &str, offset: i64) {
     let request = commit_of(id, ("", -1), (offset, ""), TOPIC);
@@ -64,8 +65,8 @@ fn a_newcomers_lower_limit_refuses_no_offsets_and_doctor_names_it() {
     found.goes();
 }
 
-/// Three servers of the `released` binary, of which only the second keeps offsets for over a minute.
-fn differing_cluster(released: &std::path::Path, scratch: &Scratch) -> Cluster {
+/// Three servers, of which only the second keeps offsets for over a minute.
+fn differing_cluster(scratch: &Scratch) -> Cluster {
     let start = |id: &str, minutes: u32, limit: u32, flags: &[&str]| {
         let configs = [
             format!("offsets.retention.minutes={minutes}"),
@@ -76,7 +77,6 @@ fn differing_cluster(released: &std::path::Path, scratch: &Scratch) -> Cluster {
         arguments.extend(configs.iter().flat_map(|config| ["--set", config.as_str()]));
 
         let mut server = Server::at(&scratch.path(id), Addresses::free(), Vec::new(), &arguments);
-        released.clone_into(&mut server.binary);
         server.restart();
         server
     };
@@ -84,31 +84,30 @@ fn differing_cluster(released: &std::path::Path, scratch: &Scratch) -> Cluster {
     let first = start("1", 1, 3, &[]);
     let coordinator = first.addresses().coordinator.expect("a combined server").to_string();
     let joins = ["--coordinator", &coordinator];
-    Cluster { first: Some(first), brokers: vec![start("2", 525_600, 3000, &joins), start("3", 1, 3, &joins)] }
+    Cluster {
+        first: Some(first),
+        brokers: vec![start("2", CENTURY_MINUTES, 3000, &joins), start("3", 1, 3, &joins)],
+    }
 }
 
+/// Before its stop, 0.4.0 got the step that this upgrade needs: the second server's configs were set for the
+/// cluster. The monthly jobs ran after that step.
 #[test]
-#[ignore = "needs the binary of 56f79ce: make upgrades"]
+#[ignore = "waits for a minute: make upgrades"]
 fn upgrade_of_stopped_servers_that_differ_in_the_offsets_limits_loses_no_offset() {
-    let (Some(released), scratch) = (released_binary(Release::V0_4), Scratch::new()) else { return };
-    let mut cluster = differing_cluster(&released, &scratch);
+    let scratch = released_state::unpack("56f79ce/differing-limits");
+    let cluster = differing_cluster(&scratch);
+    let started_at = Instant::now();
     let bootstrap = cluster.bootstrap();
     let brokers = Brokers::new(&bootstrap);
     let config = |words: &str| scratch.ok(&format!("config {words} --bootstrap {bootstrap}"));
 
-    // The step that this upgrade needs. The jobs follow it, or 0.4.0 would lose their offsets.
-    config("set offsets.retention.minutes=525600 loggos.group.offsets.max=3000");
-    cluster.create(TOPIC, 1);
-    run_jobs(&brokers, "monthly");
-    let stopped_at = Instant::now();
-
-    upgrade_with_all_stopped(cluster.first.iter_mut().chain(&mut cluster.brokers));
     assert_jobs_have_offsets(&brokers, "monthly");
 
     // The agreement now holds by itself, also beyond the others' retention.
     config("reset offsets.retention.minutes loggos.group.offsets.max");
     Doctor::of(&cluster.brokers[0]).finds(Kind::TopicDefaults);
-    std::thread::sleep(Duration::from_secs(60).saturating_sub(stopped_at.elapsed()) + Duration::from_secs(3));
+    std::thread::sleep(Duration::from_secs(60).saturating_sub(started_at.elapsed()) + Duration::from_secs(3));
     run_jobs(&brokers, "daily");
     for name in ["monthly", "daily"] {
         assert_jobs_have_offsets(&brokers, name);

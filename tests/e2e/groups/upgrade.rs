@@ -4,7 +4,7 @@
 use loggos_harness::brokers::Brokers;
 use loggos_harness::share::{ACCEPT, ack};
 use loggos_harness::wire::{Client, name, text};
-use loggos_harness::{Release, Server, eventually, released_binary, streams};
+use loggos_harness::{Server, eventually, released_binary, streams};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::*;
 
@@ -132,7 +132,7 @@ fn commit_round(brokers: &Brokers, members: &mut [Member], round: i64) {
 #[test]
 #[ignore = "needs the released binary: make upgrades"]
 fn upgrade_groups_of_every_kind_keep_their_members_and_offsets_in_both_directions() {
-    let Some(released) = released_binary(Release::Last) else { return };
+    let Some(released) = released_binary() else { return };
     // Groups move from the old release to the new one and back, whichever broker is upgraded first.
     // The last upgrade is taken back when it is half done.
     for upgraded in [&[0, 1][..], &[1, 0], &[1]] {

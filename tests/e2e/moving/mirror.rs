@@ -9,7 +9,7 @@ use loggos_client::{
     Admin, Cluster, ClusterConfig, ConsumerConfig, Isolation, Message, OffsetSpec, SimpleConsumer,
 };
 use loggos_harness::kafka::Kafka;
-use loggos_harness::{DEADLINE, Release, STEADY, Server, eventually, free_port, http_get, released_binary};
+use loggos_harness::{DEADLINE, STEADY, Server, eventually, free_port, http_get, released_binary};
 use loggos_protocol::batch::{Compression, Record};
 use loggos_protocol::ids::{GroupId, Offset, PartitionId, Timestamp, TopicPartition};
 use loggos_registry::clock;
@@ -370,7 +370,7 @@ fn apache_kafka_is_left_and_returned_to() {
 #[test]
 #[ignore = "needs the released binary: make upgrades"]
 fn upgrade_mirrors_and_brokers_of_the_last_release_work_with_ours() {
-    let Some(released) = released_binary(Release::Last) else { return };
+    let Some(released) = released_binary() else { return };
     between(&[], &[], |old, new| {
         let theirs = |topics: &str| {
             let line = format!("{} --once", old.command(new, topics));

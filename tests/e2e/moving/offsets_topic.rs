@@ -7,7 +7,7 @@ use bytes::Buf;
 use loggos_harness::cluster::{Cluster, brokers};
 use loggos_harness::wire::{Client, batch, name, text};
 use loggos_harness::zookeeper::ZooKeeper;
-use loggos_harness::{Java, Release, STEADY, Server, binary, eventually, loggos, loggos_ok, released_binary};
+use loggos_harness::{Java, STEADY, Server, eventually, loggos, loggos_ok};
 use loggos_protocol::batch::{records, split};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
@@ -19,7 +19,7 @@ use loggos_protocol::kafka::messages::{
 };
 use rdkafka::consumer::Consumer;
 
-use crate::support::librdkafka;
+use crate::support::{librdkafka, released_state};
 
 const TOPIC: &str = "__consumer_offsets";
 
@@ -218,23 +218,13 @@ fn interop_a_reader_misses_nothing_on_zookeeper() {
     survives_its_leader(brokers(&format!("{}/chroot", zookeeper.address), 3, &[]));
 }
 
+/// That release let users create the topic. The state has one record in it, and a commit of the group `old`.
 #[test]
-#[ignore = "needs the binary of e2f3fbe: make upgrades"]
-fn upgrade_a_topic_of_that_name_from_e2f3fbe_keeps_its_records() {
-    let Some(released) = released_binary(Release::E2f3fbe) else { return };
-    let mut servers = [Server::start(&[])];
-    servers[0].stop();
-    let empty = tempfile::tempdir().expect("a directory");
-    servers[0].move_to(empty.path());
-    servers[0].binary = released;
-    servers[0].restart();
-    run(&servers[0], "topic create shared");
-    run(&servers[0], &format!("topic create {TOPIC} --partitions 2"));
-    assert_eq!(Client::connect(&servers[0]).produce(TOPIC, batch().to_bytes()), ErrorCode::NONE);
-    commit(&servers, "old");
-    servers[0].stop();
-    servers[0].binary = binary();
-    servers[0].restart();
+fn a_topic_of_that_name_from_e2f3fbe_keeps_its_records() {
+    let scratch = released_state::unpack("e2f3fbe/offsets-topic");
+    let keeps_offsets = ["--set", "offsets.retention.minutes=52560000"];
+    let servers = [Server::start_in(&scratch.path("data"), &keeps_offsets)];
+
     let mut monitor = Monitor::default();
     monitor.read_any(&servers);
     assert_eq!((monitor.offset("old"), &monitor.values[&b""[..]][..]), (Some(5), &b"value"[..]));

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use loggos_harness::share::{ACCEPT, ack};
 use loggos_harness::wire::{Client, text};
-use loggos_harness::{Addresses, Release, STEADY, Server, binary, eventually, loggos, released_binary};
+use loggos_harness::{Addresses, STEADY, Server, binary, eventually, loggos, released_binary};
 use loggos_protocol::kafka::messages::*;
 
 use super::fixture::{Queue, attempt};
@@ -47,7 +47,7 @@ fn restart_with(server: &mut Server, binary: &Path) {
 #[test]
 #[ignore = "needs the released binary: make upgrades"]
 fn upgrade_a_queue_of_the_last_release_goes_on_through_a_rolling_upgrade() {
-    let (Some(released), scratch) = (released_binary(Release::Last), Scratch::new()) else { return };
+    let (Some(released), scratch) = (released_binary(), Scratch::new()) else { return };
     let mut servers = pair(&released, &scratch);
     let bootstrap = servers.each_ref().map(Server::bootstrap).join(",");
     let queue = Queue::on(&bootstrap, "jobs", 1, &[], &[]);

@@ -1,12 +1,12 @@
 //! The effective configs of topics in a rolling upgrade, and in one from 0.4.0 with all servers stopped.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use loggos_harness::schemas::Schemas;
 use loggos_harness::wire::{Client, text};
 use loggos_harness::{
-    ANY_PORT, Addresses, Release, STEADY, Server, binary, eventually, free_address, loggos, loggos_ok,
-    released_binary,
+    ANY_PORT, Addresses, STEADY, Server, binary, eventually, free_address, loggos, loggos_ok, released_binary,
 };
 use loggos_protocol::kafka::messages::alter_configs_request::AlterConfigsResource;
 use loggos_protocol::kafka::messages::describe_configs_request::DescribeConfigsResource;
@@ -15,8 +15,8 @@ use loggos_protocol::kafka::messages::{
     incremental_alter_configs_request as incremental,
 };
 
+use crate::support::released_state;
 use crate::support::scratch::Scratch;
-use crate::support::stopped_upgrade::upgrade_with_all_stopped;
 
 const TOPIC_RESOURCE: i8 = 2;
 /// The topics with their flags for `topic create`.
@@ -84,9 +84,8 @@ pub(super) fn await_in_sync(server: &Server) {
     });
 }
 
-/// Three servers of the release, with a tier and without other configs.
-pub(super) fn released_cluster(release: Release, scratch: &Scratch) -> Option<[Server; 3]> {
-    let released = released_binary(release)?;
+/// Three servers of this binary, with a tier and without other configs.
+pub(super) fn start_cluster(binary: &Path, scratch: &Scratch) -> [Server; 3] {
     let peers = [(); 3].map(|()| free_address().to_string());
     let all_peers = peers.join(",");
     let tier = scratch.path("tier").display().to_string();
@@ -104,14 +103,14 @@ pub(super) fn released_cluster(release: Release, scratch: &Scratch) -> Option<[S
         ];
         let flags = [&flags[..], &STEADY].concat();
         let mut server = Server::at(&scratch.path(&at.to_string()), Addresses::free(), Vec::new(), &flags);
-        server.binary.clone_from(&released);
+        binary.clone_into(&mut server.binary);
         server
     });
     let logs = servers.each_mut().map(Server::spawn);
     for (server, log) in servers.iter_mut().zip(logs) {
         server.wait_up(log);
     }
-    Some(servers)
+    servers
 }
 
 /// Creates the topics, and returns their effective configs.
@@ -146,8 +145,9 @@ fn assert_implied_configs_stay(servers: &[Server], expected: &Values) {
 #[test]
 #[ignore = "needs the released binary: make upgrades"]
 fn upgrade_from_the_last_release_keeps_every_effective_topic_config() {
+    let Some(released) = released_binary() else { return };
     let scratch = Scratch::new();
-    let Some(mut servers) = released_cluster(Release::Last, &scratch) else { return };
+    let mut servers = start_cluster(&released, &scratch);
     let mut expected = create_topics(&servers);
 
     for at in 0..servers.len() {
@@ -167,14 +167,16 @@ fn upgrade_from_the_last_release_keeps_every_effective_topic_config() {
     assert_implied_configs_stay(&servers, &expected);
 }
 
+/// The state has what [`create_topics`] creates, and the values that 0.4.0 has described.
 #[test]
-#[ignore = "needs the binary of 56f79ce: make upgrades"]
-fn upgrade_of_a_stopped_cluster_of_56f79ce_keeps_every_effective_topic_config() {
-    let scratch = Scratch::new();
-    let Some(mut servers) = released_cluster(Release::V0_4, &scratch) else { return };
-    let expected = create_topics(&servers);
+fn a_stopped_cluster_of_56f79ce_keeps_every_effective_topic_config() {
+    let scratch = released_state::unpack("56f79ce/topic-configs");
+    let described = std::fs::read(scratch.path("described.json")).expect("a file");
+    let described: Vec<((String, String), Option<String>)> =
+        serde_json::from_slice(&described).expect("JSON");
+    let expected = Values::from_iter(described);
 
-    upgrade_with_all_stopped(&mut servers);
+    let servers = start_cluster(&binary(), &scratch);
     servers.iter().for_each(await_in_sync);
 
     await_values(&servers, &expected);

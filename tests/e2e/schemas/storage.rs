@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use loggos_harness::schemas::{Schemas, record};
 use loggos_harness::wire::Client;
-use loggos_harness::{Addresses, Release, STEADY, Server, eventually, loggos, released_binary};
+use loggos_harness::{Addresses, STEADY, Server, eventually, loggos, released_binary};
 use serde_json::Value::Null;
 use serde_json::json;
 use tempfile::TempDir;
@@ -81,7 +81,7 @@ fn schemas_survive_a_restore_and_a_lost_id_is_not_given_again() {
 #[test]
 #[ignore = "needs the released binary: make upgrades"]
 fn upgrade_schemas_are_served_while_brokers_of_the_last_release_hold_the_topic() {
-    let Some(released) = released_binary(Release::Last) else { return };
+    let Some(released) = released_binary() else { return };
     let dir = TempDir::with_prefix("loggos-upgrade-").expect("a directory");
     let first = Server::start(&["--broker-id", "1", "--session-timeout-ms", "4000"]);
     let coordinator = first.addresses().coordinator.expect("a combined server").to_string();

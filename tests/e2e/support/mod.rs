@@ -22,11 +22,11 @@ pub mod network;
 #[cfg(feature = "librdkafka-tests")]
 pub mod produce_load;
 pub mod random;
+pub mod released_state;
 pub mod replica_files;
 pub mod requests;
 pub mod scratch;
 pub mod secured;
-pub mod stopped_upgrade;
 pub mod tree_client;
 pub mod zookeeper_proxy;
 #[cfg(feature = "librdkafka-tests")]

@@ -28,7 +28,7 @@ pub struct Traffic {
 
 /// The numbers that were acknowledged.
 pub struct Acknowledged {
-    topic: &'static str,
+    pub topic: &'static str,
     pub count: usize,
 }
 

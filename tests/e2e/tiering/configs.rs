@@ -1,7 +1,7 @@
 //! Which topics may be tiered, and which are by default.
 
 use loggos_harness::wire::{Client, text};
-use loggos_harness::{Addresses, Release, Server, eventually, loggos, loggos_ok, released_binary};
+use loggos_harness::{Addresses, Server, eventually, loggos, loggos_ok, released_binary};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::{AlterConfigsRequest, alter_configs_request};
 use tempfile::TempDir;
@@ -115,7 +115,7 @@ fn a_mirrors_copy_is_tiered_from_the_sources_log_start() {
 #[test]
 #[ignore = "needs the released binary: make upgrades"]
 fn upgrade_a_tiered_topic_of_the_last_release_goes_on_in_both_directions() {
-    let Some(released) = released_binary(Release::Last) else { return };
+    let Some(released) = released_binary() else { return };
     let (mut tiered, first) = (without_store(Vec::new()), Addresses::free());
     let coordinator = first.coordinator.expect("a combined server").to_string();
     let own = [&["--broker-id", "1"][..], &["--broker-id", "2", "--coordinator", &coordinator]];

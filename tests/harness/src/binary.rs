@@ -32,27 +32,11 @@ fn program_named_by(variable: &str) -> Option<PathBuf> {
     Some(path)
 }
 
-/// A released version whose binary a test runs; `tests/released/build` builds it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Release {
-    /// The baseline of the rolling upgrade.
-    Last,
-    /// 56f79ce, whose clusters upgrade with all servers stopped.
-    V0_4,
-    /// The last one that wrote certificates without a kind, and let users create `__consumer_offsets`.
-    E2f3fbe,
-}
-
-/// The binary of a release. Without it, the test is skipped.
-pub fn released_binary(release: Release) -> Option<PathBuf> {
-    let variable = match release {
-        Release::Last => "LOGGOS_RELEASED_BINARY",
-        Release::V0_4 => "LOGGOS_RELEASED_BINARY_56F79CE",
-        Release::E2f3fbe => "LOGGOS_RELEASED_BINARY_E2F3FBE",
-    };
-    let released = program_named_by(variable);
+/// The binary of the last release, which `tests/released/build` builds. Without it, the test is skipped.
+pub fn released_binary() -> Option<PathBuf> {
+    let released = program_named_by("LOGGOS_RELEASED_BINARY");
     if released.is_none() {
-        skip!("{variable} names no released binary");
+        skip!("LOGGOS_RELEASED_BINARY names no released binary");
     }
     released
 }

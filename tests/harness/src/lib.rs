@@ -56,9 +56,7 @@ pub mod wire;
 pub mod zookeeper;
 
 pub use azurite::Azurite;
-pub use binary::{
-    ANY_PORT, Release, binary, coordinator_command, loggos, loggos_ok, released_binary, wrapped,
-};
+pub use binary::{ANY_PORT, binary, coordinator_command, loggos, loggos_ok, released_binary, wrapped};
 pub use cargo::Program;
 pub use coordinator::Coordinator;
 pub use daemon::Daemon;

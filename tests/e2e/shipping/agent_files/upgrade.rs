@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::net::UnixDatagram;
 use std::process::Command;
 
-use loggos_harness::{Release, STEADY, Server, binary, eventually, released_binary, root};
+use loggos_harness::{STEADY, Server, binary, eventually, released_binary, root};
 
 use super::header;
 use crate::support::agent::Agent;
@@ -47,7 +47,7 @@ fn the_spool_and_checkpoints_of_a_release_repeat_and_skip_nothing() {
 #[test]
 #[ignore = "needs the released binary: make upgrades"]
 fn upgrade_of_an_agent_can_be_taken_back_with_its_spool_and_checkpoints() {
-    let Some(released) = released_binary(Release::Last) else { return };
+    let Some(released) = released_binary() else { return };
     let mut server = Server::start(&STEADY);
     let bootstrap = server.bootstrap();
     let dir = Scratch::new();
