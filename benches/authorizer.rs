@@ -42,7 +42,7 @@ fn main() -> io::Result<()> {
         let figures = [loggos(acls, &checks), theirs].map(|nanoseconds| format!("{nanoseconds:.0}"));
         rows.push((format!("{count} ACLs, ns per check"), figures.into()));
     }
-    println!("{}", markdown(&["Loggos", "Kafka 4.3.1"], &rows));
+    println!("{}", markdown(&["Loggos", "Kafka 4.4.0"], &rows));
     Ok(())
 }
 

@@ -95,7 +95,7 @@ impl Who {
                     ),
                 )?;
                 let mut command =
-                    peer_java(peers, "mirror-maker-4.3.1").heap("2g").option("-XX:+UseG1GC").command();
+                    peer_java(peers, "mirror-maker-4.4.0").heap("2g").option("-XX:+UseG1GC").command();
                 command.arg("org.apache.kafka.connect.mirror.MirrorMaker").arg(properties);
                 command
             }

@@ -36,9 +36,9 @@ pub enum Kind {
     Baseline,
     /// That build on the slow disk.
     BaselineSlow,
-    /// Apache Kafka 4.3.1 on its defaults: the page cache counts as flushed.
+    /// Apache Kafka 4.4.0 on its defaults: the page cache counts as flushed.
     Kafka,
-    /// Apache Kafka 4.3.1 with `log.flush.interval.messages=1`.
+    /// Apache Kafka 4.4.0 with `log.flush.interval.messages=1`.
     KafkaFlushed,
 }
 
@@ -113,7 +113,7 @@ pub struct Broker {
 }
 
 impl Broker {
-    /// Starts one. `peers` is the directory that has `kafka-4.3.1/lib`.
+    /// Starts one. `peers` is the directory that has `kafka-4.4.0/lib`.
     pub fn start(kind: &Kind, peers: &Path) -> io::Result<Self> {
         Self::start_with(kind, peers, Extra::default())
     }

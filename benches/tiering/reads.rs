@@ -95,7 +95,7 @@ struct Options {
     tib: i64,
     #[arg(long, default_value_t = 1)]
     runs: usize,
-    /// The directory that has `kafka-4.3.1/lib` with the plug-in
+    /// The directory that has `kafka-4.4.0/lib` with the plug-in
     #[arg(long, default_value = "target/peers/tiered")]
     peers: PathBuf,
     /// Cargo passes it

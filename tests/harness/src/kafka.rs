@@ -1,4 +1,4 @@
-//! Apache Kafka 4.3.1 in KRaft mode, which `benches/peers/fetch` fetches.
+//! Apache Kafka 4.4.0 in KRaft mode, which `benches/peers/fetch` fetches.
 
 use std::io;
 use std::net::{SocketAddr, TcpStream};
@@ -13,7 +13,7 @@ use crate::process::{Process, silenced};
 use crate::wait::eventually;
 
 /// Its directory in `target/peers`.
-pub const PEER: &str = "kafka-4.3.1";
+pub const PEER: &str = "kafka-4.4.0";
 const CLUSTER_ID: &str = "AAAAAAAAQACAAAAAAAAAAQ";
 
 /// The configuration of a node that is both broker and controller.

@@ -55,7 +55,7 @@ def secured_mirror(reader: Reader) -> None:
 
 def start_kafka(reader: Reader) -> None:
     """Starts a Kafka on the host `kafka`, with the application's traffic."""
-    java = f"{JAVA} -Xmx512m -cp '{reader.peers}/kafka-4.3.1/lib/*'"
+    java = f"{JAVA} -Xmx512m -cp '{reader.peers}/kafka-4.4.0/lib/*'"
     kafka = reader.host("kafka")
     (kafka.disk / "server.properties").write_text(SERVER_PROPERTIES)
     kafka.must(f"{java} kafka.tools.StorageTool format -t AAAAAAAAQACAAAAAAAAAAQ -c server.properties")
