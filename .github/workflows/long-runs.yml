@@ -37,6 +37,7 @@ jobs:
           - every-chaos
           - failover-tests
           - procedures
+          - fuzz
     runs-on: ubuntu-24.04
     timeout-minutes: 360
     steps:
