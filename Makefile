@@ -6,9 +6,10 @@ ALL_TESTS := --workspace --features librdkafka-tests
 # The long runs share one build: another choice of packages would change the features, and compile everything again.
 LONG_TESTS := --release $(ALL_TESTS) --no-fail-fast
 E2E := $(LONG_TESTS) --test e2e
-# $(call released,VARIABLE,COMMIT) begins a command that needs a release's binary. It builds one unless VARIABLE names it.
-released = $(1)=$${$(1):-$$(tests/released/build $(2))} && export $(1) &&
-LAST_RELEASE = $(call released,LOGGOS_RELEASED_BINARY)
+# Cargo locks its build directory. The lints have one of their own, so that they run beside a build or the tests.
+LINTS := $${CARGO_TARGET_DIR:-target}/lints
+# Begins a command that needs the last release's binary, and builds that unless LOGGOS_RELEASED_BINARY names it.
+LAST_RELEASE = LOGGOS_RELEASED_BINARY=$${LOGGOS_RELEASED_BINARY:-$$(tests/released/build)} && export LOGGOS_RELEASED_BINARY &&
 
 .PHONY: help verify check dist fmt lint docs fix build setup soak interop chaos failover compose bench fuzz
 
@@ -17,10 +18,10 @@ help:
 	@echo 'cargo test -p CRATE   the tests of one crate, such as loggos-log'
 	@echo 'make check            before a commit: formatting, clippy, unit tests and the house rules'
 	@echo 'make test             also simulations and end-to-end tests; installs nothing'
+	@echo 'make test-changed     before a merge: the lints, and the tests of what differs from main or from BASE'
 	@echo 'make fix              applies the fixes of rustfmt and clippy'
 	@echo 'make build            the release binary, target/release/loggos'
 	@echo 'make soak             20 minutes of simulations with fresh seeds'
-	@echo 'make test-changed BASE=main   the broad tests, which the gate leaves out, of what you have changed'
 	@echo 'make verify           the whole gate; needs root, and installs packages'
 	@echo 'The Makefile describes all targets, and docs/internals/testing.md the tests.'
 
@@ -42,15 +43,20 @@ fmt:
 	$(CARGO) fmt --all --check
 
 # With all features, and so with the fuzz targets.
-lint:
-	$(CARGO) clippy --workspace --all-targets --all-features -- -D warnings
+lint: lint-directory
+	$(CARGO) clippy --target-dir "$(LINTS)" --workspace --all-targets --all-features -- -D warnings
+
+# It begins as a copy of the dependencies' build, which has the C libraries and the macros already.
+.PHONY: lint-directory
+lint-directory:
+	@[ -d "$(LINTS)" ] || [ ! -d "$${CARGO_TARGET_DIR:-target}/debug" ] || .ci/cache copy "$${CARGO_TARGET_DIR:-target}" "$(LINTS)"
 
 # With fewer features: e2e as `make test` builds it, and the client with none.
 # The first line keeps the libraries' features of `lint`, so that it checks only the root package again.
 .PHONY: lint-features
-lint-features:
-	$(CARGO) clippy --workspace --test e2e --features loggos-coordinator/mutants,loggos-registry/sim,loggos-storage/sim -- -D warnings
-	$(CARGO) clippy -p loggos-client --no-default-features -- -D warnings
+lint-features: lint-directory
+	$(CARGO) clippy --target-dir "$(LINTS)" --workspace --test e2e --features loggos-coordinator/mutants,loggos-registry/sim,loggos-storage/sim -- -D warnings
+	$(CARGO) clippy --target-dir "$(LINTS)" -p loggos-client --no-default-features -- -D warnings
 
 # The test programs in other languages.
 .PHONY: lint-programs
@@ -72,8 +78,7 @@ all-docs:
 	$(CARGO) doc --workspace --all-features --no-deps --quiet
 
 # Before a commit: format, lints, and the unit tests and house rules of `make test`. Installs nothing.
-check: fmt
-	$(CARGO) clippy --all-targets -- -D warnings
+check: fmt lint
 	$(CARGO) test --lib --bins --test tidy -- --skip as_root:: --skip with_peers:: --skip system_tests:: --skip many_seeds
 
 # A test's module path assigns it to one of these four, unless it is a broad test. None of them skips a test.
@@ -83,8 +88,8 @@ check: fmt
 test:
 	tests/run $@
 
-# Also needs a C++ compiler and git: the other end-to-end tests, slow tests, more seeds, doc tests.
-test-system:
+# The other end-to-end tests, slow tests, more seeds, doc tests.
+test-system: setup
 	tests/run $@
 
 # Clients and servers of other projects, and the data of each release.
@@ -97,10 +102,15 @@ test-root:
 	-tests/setup
 	tests/run $@
 
-# The features' broad tests, which tests/broad-tests.txt lists (root). `test-broad` runs all suites, or those in SUITES.
-# `test-changed` runs the suites of what differs from the commit BASE.
-.PHONY: test-broad test-changed
-test-broad test-changed: setup
+# The one check before a merge: the lints, and the tests of what differs from the commit BASE, by default main (root).
+# `changed-tests` is its tests alone.
+.PHONY: test-changed changed-tests
+test-changed:
+	.ci/run changed
+
+# `test-broad` runs what the gate leaves out. `record-seconds` runs all tests, and writes tests/seconds.txt (root).
+.PHONY: test-broad record-seconds
+changed-tests test-broad record-seconds: setup
 	tests/run $@
 
 # The gate's tests and the broad ones, with the larger inputs and further rounds that the costliest have (root).
@@ -123,9 +133,9 @@ build-tests:
 	$(CARGO) test --locked $(ALL_TESTS) --no-run
 
 # Mends what can be mended by a tool.
-fix:
+fix: lint-directory
 	$(CARGO) fmt --all
-	$(CARGO) clippy --workspace --all-targets --all-features --fix --allow-dirty --allow-staged
+	$(CARGO) clippy --target-dir "$(LINTS)" --workspace --all-targets --all-features --fix --allow-dirty --allow-staged
 
 build:
 	$(CARGO) build --release
@@ -237,13 +247,10 @@ interop-schemas: interop-setup
 interop-clients: interop-setup
 	$(CARGO) test $(E2E) -- --ignored --nocapture real_input apache_kafka_ interop_
 
-# Clusters of the last release upgrade one server at a time, and go back; older ones upgrade with all servers stopped (root).
+# Clusters of the last release upgrade one server at a time, and go back (root).
 .PHONY: upgrades
 upgrades: setup
-	$(LAST_RELEASE) \
-	$(call released,LOGGOS_RELEASED_BINARY_56F79CE,56f79ce) \
-	$(call released,LOGGOS_RELEASED_BINARY_E2F3FBE,e2f3fbe) \
-	$(CARGO) test $(E2E) -- --ignored --nocapture ::upgrade_
+	$(LAST_RELEASE) $(CARGO) test $(E2E) -- --ignored --nocapture ::upgrade_
 
 # Debezium, Spark, Spring Kafka, MirrorMaker 2 and Patroni, each over a failover: ONLY=debezium,spark,spring,mirror-maker,patroni.
 # With LOGGOS_BINARY, nothing is built.
@@ -362,11 +369,7 @@ bench: build
 	$(CARGO) bench -p loggos-benches --bench costs
 	for fs in ext4 xfs; do $(CARGO) bench -p loggos-benches --bench volume -- --fs $$fs $(BENCH_VOLUME) || exit; done
 
-# Each decoder for a minute, under a memory bound (nightly and cargo-fuzz).
-fuzz: export CARGO_PROFILE_RELEASE_STRIP = false
-fuzz: export CARGO_PROFILE_RELEASE_OPT_LEVEL = 2
+# Each decoder for a minute, or for FUZZ_SECONDS. ONLY=batch,jute selects targets.
 fuzz:
-	@cargo +nightly fuzz --version >/dev/null 2>&1 || { echo "fuzz: needs a nightly toolchain and cargo install cargo-fuzz"; exit 1; }
-	tests/fuzz/seed
-	for target in $$(cargo +nightly fuzz list --fuzz-dir tests/fuzz); do \
-	  cargo +nightly fuzz run --fuzz-dir tests/fuzz --features libfuzzer $$target -- -max_total_time=$${FUZZ_SECONDS:-60} -rss_limit_mb=1024 -malloc_limit_mb=256 || exit 1; done
+	tests/setup --fuzz
+	tests/fuzz/run $(subst $(COMMA), ,$(ONLY))

@@ -31,7 +31,7 @@ jobs:
           micromamba-version: 2.9.0-0
           init-shell: none
       - run: make toolchain other-toolchains
-      - run: sudo --preserve-env=HOME,PATH,PART make verify
+      - run: sudo --preserve-env=HOME,PATH,PART,CARGO_INCREMENTAL make verify
         env:
           PART: ${{ matrix.part }}
 
