@@ -110,7 +110,7 @@ test-changed:
 
 # `test-broad` runs what the gate leaves out. `record-seconds` runs all tests, and writes tests/seconds.txt (root).
 .PHONY: test-broad record-seconds
-changed-tests test-broad record-seconds: setup
+test-broad record-seconds changed-tests: setup
 	tests/run $@
 
 # The gate's tests and the broad ones, with the larger inputs and further rounds that the costliest have (root).

@@ -244,6 +244,28 @@ fn a_clock_that_was_ahead_does_not_stay_in_the_tree() {
 }
 
 #[test]
+fn the_trees_time_goes_back_while_a_server_is_down() {
+    if !have("faketime") {
+        return;
+    }
+    let mut machines = ensemble("");
+    let restart = |machines: &mut [Machine], ahead_seconds: i64| {
+        machines.iter().for_each(|machine| machine.set_clock(ahead_seconds));
+        let logs = Vec::from_iter(machines.iter_mut().map(|machine| machine.server.spawn()));
+        machines.iter_mut().zip(logs).for_each(|(machine, log)| machine.server.wait_up(log));
+    };
+
+    // Without a kill, the last server's stop would wait for a quorum.
+    machines.iter_mut().for_each(|machine| machine.server.kill());
+    restart(&mut machines[..2], DAY);
+    assert!(!machines[0].stamps_nodes_right());
+
+    machines[..2].iter_mut().for_each(|machine| machine.server.kill());
+    restart(&mut machines[..2], 0);
+    eventually("new nodes get the true time", || machines[0].stamps_nodes_right());
+}
+
+#[test]
 fn a_tool_whose_clock_is_ahead_deletes_and_skips_no_new_record() {
     if !have("faketime") {
         return;
