@@ -136,8 +136,8 @@ impl RemoteLogManager {
         let round = || async {
             let request = catalog::overwrite(&self.registry, PIN_REQUEST, &[]).await?;
             let mut status = catalog::request_snapshot(&self.registry, Purpose::Deletion, timeout).await?;
-            // Ignore a pinned (kept) snapshot that answers an earlier request. That is what the status still
-            // shows if the controller runs release 0.7.0, which ignores requests to pin.
+            // Ignore a pinned (kept) snapshot that answers an earlier request, since it may lack records
+            // that were appended after that request.
             status.pinned.take_if(|pinned| pinned.request < request);
             if let Some(pinned) = &status.pinned {
                 status.obstacle = None;

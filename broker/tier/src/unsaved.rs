@@ -33,7 +33,7 @@ struct Deletion {
     id: TopicId,
     /// The number of the newest snapshot at that time.
     snapshot: u64,
-    /// Set if only a leader's confirmation is missing. Release 0.8.0 ignores it, and refuses the undelete.
+    /// Set if only a leader's confirmation is missing.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     has_snapshot: bool,
 }

@@ -174,8 +174,7 @@ pub enum TreeCommand {
         path: String,
     },
     Noop,
-    /// Sets the tree's clock back to this entry's timestamp, after a wrong system clock has put it ahead. A
-    /// server of version 0.2.0 would skip this command, and its tree would diverge.
+    /// Sets the tree's clock back to this entry's timestamp, after a wrong system clock has put it ahead.
     Rewind,
 }
 

@@ -344,8 +344,8 @@ async fn compare_logs(admin: &Admin, candidates: &mut [Candidate]) {
     if uncompared > 0 {
         complain(&format!(
             "In {}, a live replica has not reported its log end. If its broker is still recovering the log, the \
-             election waits, and fails until that is done. If it doesn't respond, has a hung disk or runs 0.5.0 or \
-             older, the election doesn't compare the logs, and may take a shorter one: it prefers a replica that \
+             election waits, and fails until that is done. If it doesn't respond or has a hung disk, the \
+             election doesn't compare the logs, and may take a shorter one: it prefers a replica that \
              has fallen out of sync, then a copy that a move was making, and last one on a replaced directory. To \
              see the ends, you need Describe on the cluster.",
             count(uncompared, "partition")
