@@ -603,17 +603,21 @@ const DIFFERENT: &[(&str, &str)] = &[
         "Kafka misses the word behind the blank",
     ),
     ("made with 1 partitions of 2 replicas", "no log directory is cordoned"),
+    ("all brokers log.cleanup.policy=\"delete,delete\"", "a repeated word counts once, as before Kafka 4.4"),
+    ("broker log.cleanup.policy=\"delete,delete\"", "a repeated word counts once, as before Kafka 4.4"),
     ("all brokers made.up=", "a name that nothing reads is a typing error"),
     ("broker made.up=", "a name that nothing reads is a typing error"),
 ];
 
 /// Whether two responses agree. Fewer configs are read-only here, and we may add a message where Kafka sends
-/// only a code.
+/// only a code. Where Kafka gives the numbers of a group config's bounds, we name the brokers' configs.
 fn agree(ours: &str, theirs: &str) -> bool {
     let code = theirs.strip_suffix(" \")");
+    let bounded = ours.split_once(" than or equal to group.").and_then(|(head, _)| head.rsplit_once(' '));
     ours == theirs
         || ours == theirs.replace(" read-only", "")
         || code.is_some_and(|code| code.starts_with("Err") && ours.starts_with(code))
+        || bounded.is_some_and(|(must_be, _)| theirs.starts_with(must_be))
 }
 
 #[test]

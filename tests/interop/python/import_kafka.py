@@ -164,7 +164,10 @@ def fill():
         )
     )
     retried(lambda: done(admin.create_partitions([NewPartitions("orders", 3)])))
-    eventually(lambda: admin.list_topics("orders", TIMEOUT).topics["orders"].partitions.get(2))
+    # A new producer asks any broker, and fails the records of a partition that this broker doesn't know yet.
+    for broker in admin.list_topics(timeout=TIMEOUT).brokers.values():
+        one = {**ANONYMOUS, "bootstrap.servers": f"{broker.host}:{broker.port}"}
+        eventually(lambda: AdminClient(one).list_topics("orders", TIMEOUT).topics["orders"].partitions.get(2))
     for codec in ["none", "gzip", "snappy", "lz4", "zstd"]:
         producer = Producer({**ANONYMOUS, "compression.type": codec, "enable.idempotence": True})
         send(producer, "orders", [f"{codec} {at} " * 20 for at in range(60)], 3)
