@@ -6,8 +6,9 @@ ALL_TESTS := --workspace --features librdkafka-tests
 # The long runs share one build: another choice of packages would change the features, and compile everything again.
 LONG_TESTS := --release $(ALL_TESTS) --no-fail-fast
 E2E := $(LONG_TESTS) --test e2e
+BUILD := $${CARGO_TARGET_DIR:-target}
 # Cargo locks its build directory. The lints have one of their own, so that they run beside a build or the tests.
-LINTS := $${CARGO_TARGET_DIR:-target}/lints
+LINTS := $(BUILD)/lints
 # Begins a command that needs the last release's binary, and builds that unless LOGGOS_RELEASED_BINARY names it.
 LAST_RELEASE = LOGGOS_RELEASED_BINARY=$${LOGGOS_RELEASED_BINARY:-$$(tests/released/build)} && export LOGGOS_RELEASED_BINARY &&
 
@@ -42,14 +43,18 @@ setup:
 fmt:
 	$(CARGO) fmt --all --check
 
-# With all features, and so with the fuzz targets.
+# With all features, and so with the fuzz targets. The benchmarks compile only on Linux.
+IS_LINUX := $(filter Linux,$(shell uname -s))
+LINTED := --workspace$(if $(IS_LINUX),, --exclude loggos-benches)
 lint: lint-directory
-	$(CARGO) clippy --target-dir "$(LINTS)" --workspace --all-targets --all-features -- -D warnings
+	$(CARGO) clippy --target-dir "$(LINTS)" $(LINTED) --all-targets --all-features -- -D warnings
 
 # It begins as a copy of the dependencies' build, which has the C libraries and the macros already.
 .PHONY: lint-directory
 lint-directory:
-	@[ -d "$(LINTS)" ] || [ ! -d "$${CARGO_TARGET_DIR:-target}/debug" ] || .ci/cache copy "$${CARGO_TARGET_DIR:-target}" "$(LINTS)"
+ifdef IS_LINUX
+	@[ -d "$(LINTS)" ] || [ ! -d "$(BUILD)/debug" ] || .ci/cache copy "$(BUILD)" "$(LINTS)"
+endif
 
 # With fewer features: e2e as `make test` builds it, and the client with none.
 # The first line keeps the libraries' features of `lint`, so that it checks only the root package again.
@@ -135,7 +140,7 @@ build-tests:
 # Mends what can be mended by a tool.
 fix: lint-directory
 	$(CARGO) fmt --all
-	$(CARGO) clippy --target-dir "$(LINTS)" --workspace --all-targets --all-features --fix --allow-dirty --allow-staged
+	$(CARGO) clippy --target-dir "$(LINTS)" $(LINTED) --all-targets --all-features --fix --allow-dirty --allow-staged
 
 build:
 	$(CARGO) build --release
@@ -147,7 +152,7 @@ dist:
 # The Debian package, in target/debian.
 .PHONY: deb packages
 deb: dist
-	packaging/debian/build $${CARGO_TARGET_DIR:-target}/dist/loggos $${CARGO_TARGET_DIR:-target}/debian
+	packaging/debian/build $(BUILD)/dist/loggos $(BUILD)/debian
 
 # Archives and packages for glibc 2.28, the chart and their checksums, in target/archives. docs/internals/releasing.md has the variables.
 .PHONY: release test-archives check-tag publish toolchain
@@ -195,7 +200,7 @@ interop: export PROPTEST_RNG_SEED ?= $(RANDOM_SEED)
 PRINT_SEED = @echo "replay with PROPTEST_RNG_SEED=$$PROPTEST_RNG_SEED"
 
 # The soak's runner. `cargo run -p` would select other features, and compile its libraries again.
-SOAK := $${CARGO_TARGET_DIR:-target}/debug/loggos-soak
+SOAK := $(BUILD)/debug/loggos-soak
 .PHONY: soak-runner soak-with-release planted
 soak-runner:
 	$(CARGO) build --quiet --workspace --bin loggos-soak
@@ -258,34 +263,34 @@ upgrades: setup
 COMMA := ,
 applications: $(if $(LOGGOS_BINARY),,build)
 	tests/setup --applications $(subst $(COMMA), ,$(ONLY))
-	$${CARGO_TARGET_DIR:-target}/peers/python/bin/python -B tests/interop/applications/run.py $(subst $(COMMA), ,$(ONLY))
+	$(BUILD)/peers/python/bin/python -B tests/interop/applications/run.py $(subst $(COMMA), ,$(ONLY))
 
 # The request versions that Kafka 4 has dropped, beside Kafka 3.9 and with Debian's kafka-python:
 # ONLY=differential,topics,secure,failover,backlog. ONLY=rates is a benchmark. With LOGGOS_BINARY, nothing is built.
 .PHONY: older-clients
 older-clients: $(if $(LOGGOS_BINARY),,build)
 	tests/setup --older-clients
-	$${CARGO_TARGET_DIR:-target}/peers/python/bin/python -B tests/interop/older/run.py $(subst $(COMMA), ,$(ONLY))
+	$(BUILD)/peers/python/bin/python -B tests/interop/older/run.py $(subst $(COMMA), ,$(ONLY))
 
 # Healthy applications and a rolling restart raise no alert, finding or warning. ONLY names some applications, and
 # ARGUMENTS=--help lists them and the options. With LOGGOS_BINARY, nothing is built.
 .PHONY: quiet-day
 quiet-day: $(if $(LOGGOS_BINARY),,build)
 	tests/setup --quiet-day
-	$${CARGO_TARGET_DIR:-target}/peers/python/bin/python -B tests/quiet-day/run.py $(ARGUMENTS) $(subst $(COMMA), ,$(ONLY))
+	$(BUILD)/peers/python/bin/python -B tests/quiet-day/run.py $(ARGUMENTS) $(subst $(COMMA), ,$(ONLY))
 
 # The order by key as Java, confluent-kafka and franz-go see it, on twenty fresh seeds or on SEEDS='7 8'.
 # With LOGGOS_BINARY, nothing is built.
 .PHONY: ordered-jobs
 ordered-jobs: setup $(if $(LOGGOS_BINARY),,build)
-	$${CARGO_TARGET_DIR:-target}/peers/python/bin/python -B tests/interop/ordered-jobs/run.py $(SEEDS)
+	$(BUILD)/peers/python/bin/python -B tests/interop/ordered-jobs/run.py $(SEEDS)
 
 # The guides' procedures on named hosts, beyond those of the gate (root). ONLY=witness,mirror selects stories.
 .PHONY: procedures
 procedures: setup $(if $(LOGGOS_BINARY),,build)
 	benches/peers/fetch
-	$${CARGO_TARGET_DIR:-target}/peers/python/bin/python -B tests/procedures/run.py \
-	  $${LOGGOS_BINARY:-$${CARGO_TARGET_DIR:-target}/release/loggos} $(subst $(COMMA), ,$(ONLY))
+	$(BUILD)/peers/python/bin/python -B tests/procedures/run.py \
+	  $${LOGGOS_BINARY:-$(BUILD)/release/loggos} $(subst $(COMMA), ,$(ONLY))
 
 # Apache Kafka's own integration tests. TESTS selects some by a regular expression.
 .PHONY: conformance
@@ -319,15 +324,15 @@ failover-tests: setup
 .PHONY: undo
 undo: $(if $(LOGGOS_BINARY),,build)
 	-tests/setup
-	$${CARGO_TARGET_DIR:-target}/peers/python/bin/python -B tests/undo/judge.py \
-	  "$${LOGGOS_BINARY:-$${CARGO_TARGET_DIR:-target}/release/loggos}" $(SEED) --seeds $(if $(SEED),1,20)
+	$(BUILD)/peers/python/bin/python -B tests/undo/judge.py \
+	  "$${LOGGOS_BINARY:-$(BUILD)/release/loggos}" $(SEED) --seeds $(if $(SEED),1,20)
 
 # How long librdkafka and Java wait during each fault of the network, and whether a full load demotes a broker (root).
 # ARGUMENTS=--help lists the options. With LOGGOS_BINARY, nothing is built.
 .PHONY: network-gaps overload
 network-gaps overload: $(if $(LOGGOS_BINARY),,build)
 	-tests/setup
-	$${CARGO_TARGET_DIR:-target}/peers/python/bin/python -B benches/networks/$(@:network-%=%).py $(ARGUMENTS)
+	$(BUILD)/peers/python/bin/python -B benches/networks/$(@:network-%=%).py $(ARGUMENTS)
 
 # docker-compose.yml brought up for real, a client outside, each container killed in turn (Docker, or podman as root).
 compose: build

@@ -173,6 +173,7 @@ mod with_peers {
         write("tests/e2e/queues/fixture.rs", "");
         write("tests/e2e/console/pages.rs", "use crate::queues::{fixture};\n#[test]");
         write("tests/e2e/tools/guides.rs", "#[test]\n\"docs/start.md\"");
+        write("tests/outside/main.rs", "include_str!(\"../../docs/start.md\")");
         write("tests/seconds.txt", "0.5 tools::guides::cheap\n500.0 tools::guides::costly\n");
         write("tests/subjects.toml", "[[subject]]\npaths = ['tools/agent/']\ntests = 'test(shipping)'\n");
         fs::copy(root().join("tests/select"), repository.join("tests/select")).expect("a copy");
@@ -195,7 +196,7 @@ mod with_peers {
 
         write("docs/start.md", "");
         assert_chooses(
-            &["package(whole)", "^tools::guides::", "guides::cheap"],
+            &["package(whole)", "^tools::guides::", "| (binary(outside)))", "guides::cheap"],
             &["agent", "shipping", "costly"],
         );
 
