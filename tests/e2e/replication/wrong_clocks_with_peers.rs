@@ -89,9 +89,14 @@ fn three(flags: impl Fn(usize) -> String) -> Vec<Machine> {
         Machine::new(&Vec::from_iter(line.split_whitespace()))
     };
     let mut machines: Vec<_> = (0..3).map(machine).collect();
+    start_together(&mut machines);
+    machines
+}
+
+/// No voter comes up before a majority runs.
+fn start_together(machines: &mut [Machine]) {
     let logs: Vec<_> = machines.iter_mut().map(|machine| machine.server.spawn()).collect();
     machines.iter_mut().zip(logs).for_each(|(machine, log)| machine.server.wait_up(log));
-    machines
 }
 
 fn ensemble(extra: &str) -> Vec<Machine> {
@@ -251,8 +256,7 @@ fn the_trees_time_goes_back_while_a_server_is_down() {
     let mut machines = ensemble("");
     let restart = |machines: &mut [Machine], ahead_seconds: i64| {
         machines.iter().for_each(|machine| machine.set_clock(ahead_seconds));
-        let logs = Vec::from_iter(machines.iter_mut().map(|machine| machine.server.spawn()));
-        machines.iter_mut().zip(logs).for_each(|(machine, log)| machine.server.wait_up(log));
+        start_together(machines);
     };
 
     // Without a kill, the last server's stop would wait for a quorum.
