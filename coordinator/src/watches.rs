@@ -250,17 +250,12 @@ impl ZkWatchManager {
         let mut earlier = self.recursive.range::<str, _>((Bound::Unbounded, Bound::Included(path)));
         let Some((nearest, _)) = earlier.next_back() else { return };
 
-        let mut at = path;
-        loop {
-            if nearest.starts_with(at) {
-                recipients.extend(self.recursive.get(at).into_iter().flatten().copied());
+        let shared_len = nearest.bytes().zip(path.bytes()).take_while(|(a, b)| a == b).count();
+        for (end, byte) in path.bytes().chain([b'/']).enumerate().take(shared_len + 1) {
+            if byte == b'/' {
+                let ancestor = if end == 0 { "/" } else { &path[..end] };
+                recipients.extend(self.recursive.get(ancestor).into_iter().flatten().copied());
             }
-            at = match at.rfind('/') {
-                _ if at == "/" => return,
-                Some(0) => "/",
-                Some(end) => &at[..end],
-                None => return,
-            };
         }
     }
 

@@ -53,6 +53,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use loggos_protocol::ids::Timestamp;
 use loggos_protocol::zookeeper::ConnectRequest;
+use loggos_sync::WakeGate;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::MissedTickBehavior;
 
@@ -205,6 +206,9 @@ pub(crate) async fn run(start: DriverParts, mut inbox: DriverInbox) -> Result<()
     let mut events = Vec::with_capacity(TURN_PEER_EVENTS);
     let mut deadline = std::pin::pin!(tokio::time::sleep(SLEEP_MAX));
     let mut stopping: Option<Instant> = None;
+    // A write wakes this task twice, and none of these sources.
+    let [mut probe_gate, mut tick_gate, mut completion_gate, mut reply_gate, mut peer_gate, mut admin_gate] =
+        std::array::from_fn(|_| WakeGate::default());
 
     loop {
         // Reuse one timer for the next deadline, because postponing a timer is much cheaper than creating a
@@ -220,7 +224,7 @@ pub(crate) async fn run(start: DriverParts, mut inbox: DriverInbox) -> Result<()
             }
             // The engine must learn of a process pause before its timers fire. Otherwise it would suspect
             // peers only because it couldn't receive their messages.
-            _ = stall_probes.tick() => driver.probe_stall(),
+            _ = probe_gate.wait(|task| stall_probes.poll_tick(task)) => driver.probe_stall(),
             _ = persisted.changed() => {
                 let newest = persisted.borrow_and_update().clone();
                 match newest {
@@ -228,12 +232,12 @@ pub(crate) async fn run(start: DriverParts, mut inbox: DriverInbox) -> Result<()
                     Err(error) => driver.fail(error.into()),
                 }
             }
-            Some(completion) = completions.recv() => {
+            Some(completion) = completion_gate.wait(|task| completions.poll_recv(task)) => {
                 let event = driver.storage.on_completion(&driver.replica, &driver.links, completion);
                 driver.feed(event);
             }
-            Some(reply) = replies.recv() => driver.on_peer_reply(reply),
-            _ = inbox.peers.recv_many(&mut events, TURN_PEER_EVENTS) => {
+            Some(reply) = reply_gate.wait(|task| replies.poll_recv(task)) => driver.on_peer_reply(reply),
+            _ = peer_gate.wait(|task| inbox.peers.poll_recv_many(task, &mut events, TURN_PEER_EVENTS)) => {
                 for event in events.drain(..) {
                     driver.on_peer_event(event);
                 }
@@ -244,8 +248,10 @@ pub(crate) async fn run(start: DriverParts, mut inbox: DriverInbox) -> Result<()
                 }
             }
             () = &mut deadline => driver.feed(PaxosEvent::Tick),
-            _ = ticks.tick() => driver.tick(),
-            Some(request) = inbox.requests.recv() => driver.on_input(DriverInput::Admin(request)),
+            _ = tick_gate.wait(|task| ticks.poll_tick(task)) => driver.tick(),
+            Some(request) = admin_gate.wait(|task| inbox.requests.poll_recv(task)) => {
+                driver.on_input(DriverInput::Admin(request));
+            }
             count = inbox.urgent.recv_many(&mut urgent, TURN_INPUTS) => match count {
                 0 => break,
                 _ if stopping.is_some() => urgent.clear(),
@@ -533,7 +539,7 @@ impl Driver {
     /// Whether a server that began to stop at `since` may end now: it has completed its clients' writes and
     /// handed over any leadership, or it was removed from the ensemble, or the deadline has passed.
     fn may_stop(&self, since: Instant) -> bool {
-        let alone = self.replica.config().voters().len() <= 1;
+        let alone = self.replica.config().voter_ids().count() <= 1;
         let idle = self.clients.is_idle() && (alone || !self.replica.view.leading);
         idle || self.membership.is_retired() || since.elapsed() > STOP_DEADLINE
     }

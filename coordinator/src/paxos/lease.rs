@@ -177,7 +177,7 @@ impl LeaderLease {
     ) -> Option<T> {
         let mut least: Option<T> = None;
         for config in configs {
-            let one = reached_by_majority(&config.voters(), &reached)?;
+            let one = reached_by_majority(config.voter_ids(), &reached)?;
             least = Some(least.map_or(one, |known| known.min(one)));
         }
         least

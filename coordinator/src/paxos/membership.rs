@@ -124,7 +124,12 @@ impl EnsembleConfig {
 
     /// The members whose votes count.
     pub fn voters(&self) -> BTreeSet<ServerId> {
-        self.members.iter().filter(|m| m.role.votes()).map(|m| m.id).collect()
+        self.voter_ids().copied().collect()
+    }
+
+    /// As [`Self::voters`], without building a set.
+    pub fn voter_ids(&self) -> impl Iterator<Item = &ServerId> + Clone {
+        self.members.iter().filter(|member| member.role.votes()).map(|member| &member.id)
     }
 
     pub fn member(&self, id: ServerId) -> Option<&EnsembleMember> {

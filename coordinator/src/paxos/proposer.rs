@@ -197,8 +197,7 @@ impl Proposer {
         }
 
         assert!(slot >= self.promises.from(), "I4: phase 1 covers every proposed slot");
-        let voters = view.configs.at(slot).voters();
-        let value = match self.promises.find(slot, &voters) {
+        let value = match self.promises.find(slot, view.configs.at(slot).voter_ids()) {
             ValueConstraint::Unknown => return None,
             ValueConstraint::Bound(value) => value,
             // Fill a free slot below the last reported vote with a no-op. This leader's first own entry,
@@ -272,7 +271,7 @@ impl Proposer {
     /// Whether the next slot can't be proposed yet, because too few of its voters have given a promise that
     /// vouches for their vote in that slot.
     pub fn lacks_promises(&self, configs: &ConfigHistory) -> bool {
-        self.promises.find(self.next, &configs.at(self.next).voters()) == ValueConstraint::Unknown
+        self.promises.find(self.next, configs.at(self.next).voter_ids()) == ValueConstraint::Unknown
     }
 
     /// Counts the durable votes of `server` at this ballot. Returns the values that they have chosen.
@@ -286,7 +285,7 @@ impl Proposer {
         for range in slots.iter().filter(|range| range.first <= range.last) {
             for (slot, proposal) in self.in_flight.range_mut(range.first..=range.last) {
                 proposal.votes.add(server);
-                if proposal.votes.is_majority_of(&configs.at(*slot).voters()) {
+                if proposal.votes.is_majority_of(configs.at(*slot).voter_ids()) {
                     chosen.push((*slot, proposal.value.clone()));
                 }
             }

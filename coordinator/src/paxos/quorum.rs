@@ -29,24 +29,26 @@ impl VoteTally {
         self.votes.contains(&server)
     }
 
-    pub fn is_majority_of(&self, voters: &BTreeSet<ServerId>) -> bool {
-        !voters.is_empty() && self.votes.intersection(voters).count() >= majority(voters.len())
+    pub fn is_majority_of<'a>(&self, voters: impl IntoIterator<Item = &'a ServerId> + Clone) -> bool {
+        let votes = voters.clone().into_iter().filter(|voter| self.has(**voter)).count();
+        votes >= majority(voters.into_iter().count())
     }
 }
 
 /// The highest value that a majority of `voters` has `reached`, such as a lease's end or an acknowledged
 /// round.
-pub fn reached_by_majority<T: Ord + Copy>(
-    voters: &BTreeSet<ServerId>,
+pub fn reached_by_majority<'a, T: Ord + Copy>(
+    voters: impl IntoIterator<Item = &'a ServerId> + Clone,
     reached: impl Fn(ServerId) -> Option<T>,
 ) -> Option<T> {
-    let mut values: Vec<T> = voters.iter().filter_map(|voter| reached(*voter)).collect();
-    let needed = majority(voters.len());
-    if voters.is_empty() || values.len() < needed {
+    let count = voters.clone().into_iter().count();
+    let mut values: Vec<T> = voters.into_iter().filter_map(|voter| reached(*voter)).collect();
+    let needed = majority(count);
+    if values.len() < needed {
         return None;
     }
 
-    debug_assert!(2 * needed > voters.len(), "any two majorities intersect");
+    debug_assert!(2 * needed > count, "any two majorities intersect");
     values.sort_unstable_by(|a, b| b.cmp(a));
     Some(values[needed - 1])
 }

@@ -150,10 +150,14 @@ impl Promises {
     /// Which value the leader must propose in `slot`, given the promises of that slot's `voters`: the
     /// reported value with the highest ballot, or any value if none is reported (rule P2c of "Paxos Made
     /// Simple").
-    pub fn find(&self, slot: Slot, voters: &BTreeSet<ServerId>) -> ValueConstraint {
+    pub fn find<'a>(
+        &self,
+        slot: Slot,
+        voters: impl IntoIterator<Item = &'a ServerId> + Clone,
+    ) -> ValueConstraint {
         let mut certain = 0;
         let mut best: Option<(Ballot, &SlotValue)> = None;
-        for voter in voters {
+        for voter in voters.clone() {
             let Some(complete) = self.complete.get(voter).filter(|complete| complete.from <= slot) else {
                 continue;
             };
@@ -170,7 +174,9 @@ impl Promises {
         }
 
         // A voter that may have lost its vote in the slot can't show that nothing was chosen there.
-        if certain < majority(voters.len()) && !self.mutations.has(PlantedBug::NoPhaseOneAtNewVoters) {
+        if certain < majority(voters.into_iter().count())
+            && !self.mutations.has(PlantedBug::NoPhaseOneAtNewVoters)
+        {
             return ValueConstraint::Unknown;
         }
         best.map_or(ValueConstraint::Free, |(_, value)| ValueConstraint::Bound(value.clone()))
@@ -237,7 +243,7 @@ mod tests {
 
     #[test]
     fn the_highest_ballot_among_a_majority_binds() {
-        let voters = [1, 2, 3].map(server).into();
+        let voters = [1, 2, 3].map(server);
         let one = gather(vec![(1, promise(vec![(1, 3, 30)], Slot::MAX))]);
         assert_eq!(one.find(Slot::FIRST, &voters), ValueConstraint::Unknown);
         let two = gather(vec![
@@ -251,7 +257,7 @@ mod tests {
 
     #[test]
     fn an_uncertain_acceptor_is_never_counted_as_having_accepted_nothing() {
-        let voters = [1, 2, 3].map(server).into();
+        let voters = [1, 2, 3].map(server);
         let promises =
             gather(vec![(1, promise(vec![], Slot::MAX)), (2, promise(vec![(6, 2, 20)], Slot::new(5)))]);
         assert_eq!(promises.find(Slot::new(4), &voters), ValueConstraint::Free);

@@ -443,7 +443,7 @@ impl Tree {
             self.check_quota(caller.ids, path, change_from(old_len))?;
         }
 
-        let node = self.nodes.get_mut(validated(path)?).ok_or(ErrorCode::NO_NODE)?;
+        let node = self.nodes.get_mut(path).ok_or_else(|| absence(path))?;
         check_permission(node, caller, perms::WRITE)?;
         check_version(version, node.version)?;
 
@@ -483,7 +483,7 @@ impl Tree {
     }
 
     fn permitted(&self, caller: &Caller<'_>, path: &str, perm: i32) -> Result<&Node, ErrorCode> {
-        let node = self.nodes.get(validated(path)?).ok_or(ErrorCode::NO_NODE)?;
+        let node = self.nodes.get(path).ok_or_else(|| absence(path))?;
         check_permission(node, caller, perm)?;
         Ok(node)
     }
@@ -491,6 +491,12 @@ impl Tree {
 
 fn validated(path: &str) -> Result<&str, ErrorCode> {
     if path::is_valid(path) { Ok(path) } else { Err(ErrorCode::BAD_ARGUMENTS) }
+}
+
+/// The error for a path without a node. A node's path was validated at its creation, so only a path without a
+/// node needs that check.
+fn absence(path: &str) -> ErrorCode {
+    validated(path).err().unwrap_or(ErrorCode::NO_NODE)
 }
 
 fn check_permission(node: &Node, caller: &Caller<'_>, perm: i32) -> Result<(), ErrorCode> {

@@ -13,6 +13,8 @@ use bytes::{Buf, BytesMut};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+/// Enough for most replies, and still a cheap allocation.
+const USUAL_FRAME_BYTES: usize = 256;
 /// With this many outstanding requests, the client's socket isn't read.
 const OUTSTANDING_MAX: usize = 1000;
 /// With this many unsent bytes, the client's socket isn't read.
@@ -92,6 +94,8 @@ impl ClientOutbox {
             return;
         }
 
+        // The writer takes the whole buffer, so most frames begin an empty one, and would grow it in steps.
+        state.frames.reserve(USUAL_FRAME_BYTES);
         let before = state.frames.len();
         write(&mut state.frames);
         let grown = state.frames.len() - before;

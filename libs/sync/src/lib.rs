@@ -2,9 +2,12 @@
 //!
 //! Without debug assertions, these are the types of `parking_lot` and `std` themselves. With them, each is a
 //! wrapper that first asks whether a simulation schedules the calling thread.
+//!
+//! [`WakeGate`] is for the servers' async tasks, and the same in both builds.
 
 #[cfg(debug_assertions)]
 mod seam;
+mod wake_gate;
 
 pub use parking_lot::{MutexGuard, RwLockReadGuard};
 #[cfg(debug_assertions)]
@@ -13,6 +16,7 @@ pub use seam::{
     mpsc, scheduled, thread,
     time::Instant,
 };
+pub use wake_gate::{WakeGate, when_woken};
 #[cfg(not(debug_assertions))]
 pub use {
     parking_lot::{Condvar, Mutex, RwLock},

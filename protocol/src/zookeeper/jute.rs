@@ -82,6 +82,12 @@ impl Reader {
 
     /// A buffer; null and empty differ.
     pub fn buffer(&mut self) -> Result<Option<Bytes>, JuteError> {
+        Ok(self.length()?.map(|count| self.bytes.split_to(count)))
+    }
+
+    /// The length of a buffer or a string, whose bytes are all there; `None` for null.
+    #[inline]
+    fn length(&mut self) -> Result<Option<usize>, JuteError> {
         let length = self.int()?;
         if length == -1 {
             return Ok(None);
@@ -89,14 +95,16 @@ impl Reader {
 
         let count = usize::try_from(length).map_err(|_| JuteError::Length { length })?;
         self.need(count)?;
-        Ok(Some(self.bytes.split_to(count)))
+        Ok(Some(count))
     }
 
     /// A string that may be null. Invalid UTF-8 becomes a replacement character, as in Java; no valid path
     /// contains one.
     pub fn nullable_string(&mut self) -> Result<Option<String>, JuteError> {
-        let bytes = self.buffer()?;
-        Ok(bytes.map(|bytes| String::from_utf8_lossy(&bytes).into_owned()))
+        let Some(count) = self.length()? else { return Ok(None) };
+        let text = String::from_utf8_lossy_owned(self.bytes[..count].to_vec());
+        self.bytes.advance(count);
+        Ok(Some(text))
     }
 
     /// A string that must not be null, where ZooKeeper fails on a null one.
@@ -235,17 +243,21 @@ impl<'a> Writer<'a> {
 
     /// A stat.
     pub fn stat(&mut self, stat: &Stat) {
-        self.long(stat.czxid.raw());
-        self.long(stat.mzxid.raw());
-        self.long(stat.ctime_ms);
-        self.long(stat.mtime_ms);
-        self.int(stat.version);
-        self.int(stat.cversion);
-        self.int(stat.aversion);
-        self.long(stat.ephemeral_owner.raw());
-        self.int(stat.data_length);
-        self.int(stat.num_children);
-        self.long(stat.pzxid.raw());
+        // One write, because a reply to a round of commits has a stat for each offset.
+        let mut bytes = [0; 68];
+        let mut rest = &mut bytes[..];
+        rest.put_i64(stat.czxid.raw());
+        rest.put_i64(stat.mzxid.raw());
+        rest.put_i64(stat.ctime_ms);
+        rest.put_i64(stat.mtime_ms);
+        rest.put_i32(stat.version);
+        rest.put_i32(stat.cversion);
+        rest.put_i32(stat.aversion);
+        rest.put_i64(stat.ephemeral_owner.raw());
+        rest.put_i32(stat.data_length);
+        rest.put_i32(stat.num_children);
+        rest.put_i64(stat.pzxid.raw());
+        self.out.extend_from_slice(&bytes);
     }
 
     /// Reserves a frame's prefix; `end_frame` fills it in.

@@ -189,5 +189,5 @@ fn are_majority(pair: [ServerId; 2], config: &EnsembleConfig) -> bool {
     for server in pair {
         tally.add(server);
     }
-    tally.is_majority_of(&config.voters())
+    tally.is_majority_of(config.voter_ids())
 }
