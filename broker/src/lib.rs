@@ -30,6 +30,7 @@
 //! | `dns_lookups` | looks up the other brokers' names ahead of a failover |
 //! | `gauges` | the number, size and lag of this broker's replicas |
 //! | [`stats`] | traffic, clients and history, for the console and the metrics |
+//! | `lazy_timer` | a timer for a deadline that moves with every request |
 //! | `blocking` | lets a task wait for the disk without holding up the others of its thread |
 //! | `tasks` | supervises the background tasks |
 //! | `options` | what a broker is started with |
@@ -51,6 +52,7 @@ mod expiry;
 mod gauges;
 mod hanging_transactions;
 mod health;
+mod lazy_timer;
 pub mod lifecycle;
 mod links;
 pub mod log_dirs;

@@ -172,15 +172,23 @@ impl TopicId {
         let bytes = base64::engine::general_purpose::URL_SAFE_NO_PAD.decode(text).ok()?;
         Some(Self::from_bytes(bytes.try_into().ok()?))
     }
+
+    /// Kafka's text form: URL-safe base64 without padding. Each offset commit needs it, and the general
+    /// encoder takes five times as long for so few bytes.
+    pub(crate) fn to_ascii(self) -> [u8; 22] {
+        const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
+        let mut bits = self.0.as_u128();
+        std::array::from_fn(|_| {
+            let digit = DIGITS[(bits >> 122) as usize];
+            bits <<= 6;
+            digit
+        })
+    }
 }
 
 impl fmt::Display for TopicId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        use base64::Engine as _;
-        let mut text = [0; 22];
-        let engine = &base64::engine::general_purpose::URL_SAFE_NO_PAD;
-        engine.encode_slice(self.0.as_bytes(), &mut text).map_err(|_| fmt::Error)?;
-        f.write_str(str::from_utf8(&text).map_err(|_| fmt::Error)?)
+        f.write_str(str::from_utf8(&self.to_ascii()).map_err(|_| fmt::Error)?)
     }
 }
 
@@ -293,12 +301,16 @@ mod tests {
         assert_eq!(Sequence::new(i32::MAX - 1).plus(3), Sequence::new(1));
     }
 
-    #[test]
-    fn topic_ids_survive_their_text() {
-        let id = TopicId::from_bytes([7; 16]);
-        assert_eq!(id.to_string().len(), 22);
-        assert_eq!(TopicId::parse(&id.to_string()), Some(id));
-        assert_eq!(TopicId::parse("short"), None);
+    proptest::proptest! {
+        #[test]
+        fn a_topic_id_is_written_in_base64_and_read_back(bytes: [u8; 16]) {
+            use base64::Engine as _;
+
+            let id = TopicId::from_bytes(bytes);
+            assert_eq!(id.to_string(), base64::engine::general_purpose::URL_SAFE_NO_PAD.encode(bytes));
+            assert_eq!(TopicId::parse(&id.to_string()), Some(id));
+            assert_eq!(TopicId::parse(&id.to_string()[1..]), None);
+        }
     }
 
     #[test]

@@ -31,11 +31,13 @@ impl LeaderEpochCache {
         &self.starts
     }
 
+    #[inline]
     pub fn latest(&self) -> Option<LeaderEpoch> {
         self.starts.last().map(|(epoch, _)| *epoch)
     }
 
     /// Notes that a batch of `epoch` begins at `start`. Only an epoch above the latest is added.
+    #[inline]
     pub fn assign(&mut self, epoch: LeaderEpoch, start: Offset) {
         if epoch.raw() < 0 || self.latest().is_some_and(|latest| epoch <= latest) {
             return;
@@ -47,6 +49,7 @@ impl LeaderEpochCache {
         debug_assert!(self.starts.is_sorted_by(|a, b| a.0 < b.0), "leader epochs ascend");
     }
 
+    #[inline]
     pub(super) fn appended(&mut self, header: &BatchHeader) {
         // Remove a last epoch that has no records and is higher than this batch's epoch. A checkpoint can
         // hold such an epoch if this replica was the leader but appended nothing, and then fetched batches of

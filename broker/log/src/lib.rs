@@ -105,6 +105,7 @@ pub use flush::group_commit::AppendBackpressure;
 pub use flush::producer_growth::ProducerGrowth;
 pub use integrity::LogIntegrity;
 pub use loggos_config::{CleanupPolicy, Expose, TopicConfig};
+pub use loggos_storage::journal::with_one_wakeup;
 pub use options::{JournalGrowth, JournalMode, LogDirOptions};
 pub use policy::LocalRetention;
 pub use producer_limit::{ProducerEvictionStats, ReplicaProgress, limit_producers};
@@ -324,6 +325,11 @@ impl Log {
     /// The error that has made the log reject writes, if any.
     pub fn failure(&self) -> Option<LogError> {
         self.core.failure()
+    }
+
+    #[inline]
+    pub fn has_failed(&self) -> bool {
+        self.core.has_failed()
     }
 
     pub fn listen(&self, listener: Arc<dyn LogListener>) {

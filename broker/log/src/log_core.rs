@@ -12,6 +12,7 @@ use loggos_storage::journal::{AppendListener, AppendMark, JournalError, Order};
 use loggos_sync::RwLock;
 
 use crate::files::open_files::OpenFiles;
+use crate::policy::FlushPolicy;
 use crate::{LogError, LogId, LogListener, TopicConfig};
 
 /// The state of a log that is read without the writer's lock. Invariant: log start offset <= flushed end <=
@@ -21,6 +22,8 @@ pub(super) struct LogCore {
     pub(super) dir: PathBuf,
     pub(super) files: Arc<OpenFiles>,
     config: RwLock<Arc<TopicConfig>>,
+    /// Derived from `config`, so that a waiting produce needn't lock that.
+    postpones_exposure: AtomicBool,
     start: AtomicI64,
     end: AtomicI64,
     flushed: AtomicI64,
@@ -45,6 +48,7 @@ impl LogCore {
             id,
             dir,
             files,
+            postpones_exposure: AtomicBool::new(config.postpones_exposure()),
             config: RwLock::new(config),
             start: AtomicI64::new(0),
             end: AtomicI64::new(0),
@@ -69,15 +73,18 @@ impl LogCore {
         Arc::clone(&self.config.read())
     }
 
-    /// Calls `read` with the topic configs, without cloning their `Arc`. All partitions of a topic share that
-    /// `Arc`, and would contend for its reference count.
+    /// Whether the topic configs let records stay invisible until `flush.messages` or `flush.ms` makes their
+    /// flush due.
     #[inline]
-    pub(super) fn with_config<T>(&self, read: impl FnOnce(&TopicConfig) -> T) -> T {
-        read(&self.config.read())
+    pub(super) fn postpones_exposure(&self) -> bool {
+        self.postpones_exposure.load(Ordering::Acquire)
     }
 
     pub(super) fn replace_config(&self, config: Arc<TopicConfig>) -> Arc<TopicConfig> {
-        std::mem::replace(&mut self.config.write(), config)
+        let mut current = self.config.write();
+        // Set the flag under the lock, so that an append which has read the new configs sees the flag too.
+        self.postpones_exposure.store(config.postpones_exposure(), Ordering::Release);
+        std::mem::replace(&mut current, config)
     }
 
     pub(super) fn index_interval(&self) -> u64 {
@@ -117,6 +124,7 @@ impl LogCore {
         self.flushed.store(offsets.end.raw(), Ordering::Release);
     }
 
+    #[inline]
     pub(super) fn appended(&self, end: Offset) {
         debug_assert!(end > self.end(), "an append takes at least one offset");
         self.end.store(end.raw(), Ordering::Release);
@@ -148,6 +156,7 @@ impl LogCore {
     /// This acknowledges records. That is safe, because callers have made the records durable through the
     /// journal or a checkpoint, or have journalled their deletion. Calls may come out of order, so the
     /// highest offset counts.
+    #[inline]
     pub(super) fn advance(&self, end: Offset) {
         debug_assert!(end <= self.end(), "only appended records are flushed");
         let flushed_before = self.flushed.fetch_max(end.raw(), Ordering::AcqRel);
@@ -166,6 +175,11 @@ impl LogCore {
                 listener.failed(error);
             }
         }
+    }
+
+    #[inline]
+    pub(super) fn has_failed(&self) -> bool {
+        self.failed.get().is_some()
     }
 
     pub(super) fn failure(&self) -> Option<LogError> {
@@ -198,11 +212,12 @@ impl LogCore {
         self.lacks_directory.store(lacks_directory, Ordering::Release);
     }
 
+    #[inline]
     pub(super) fn check(&self) -> Result<(), LogError> {
         if self.is_closed() || self.frozen.load(Ordering::Acquire) {
             return Err(LogError::Closed);
         }
-        self.failure().map_or(Ok(()), Err)
+        self.failed.get().map_or(Ok(()), |error| Err(error.clone()))
     }
 }
 

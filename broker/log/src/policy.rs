@@ -20,16 +20,19 @@ pub(super) trait FlushPolicy {
 }
 
 impl FlushPolicy for TopicConfig {
+    #[inline]
     fn flush_due(&self, records: u64, waited: Duration) -> bool {
         self.flushes_each_append()
             || records >= self.flush_messages
             || waited >= Duration::from_millis(self.flush_ms.unsigned_abs())
     }
 
+    #[inline]
     fn never_flushes(&self) -> bool {
         self.flush_messages >= i64::MAX as u64 && self.flush_ms == i64::MAX && self.exposes_appended()
     }
 
+    #[inline]
     fn flushes_each_append(&self) -> bool {
         // If records are visible only after their flush, and `flush.ms` is unset (`i64::MAX`), flush each
         // append whatever `flush.messages` says. Otherwise the last records with `acks=0` might never reach
@@ -37,6 +40,7 @@ impl FlushPolicy for TopicConfig {
         (self.flush_messages <= 1 || matches!(self.flush_ms, 0 | i64::MAX)) && !self.exposes_appended()
     }
 
+    #[inline]
     fn postpones_exposure(&self) -> bool {
         !self.flushes_each_append() && !self.exposes_appended()
     }
@@ -67,6 +71,7 @@ impl SegmentSummary {
 }
 
 /// Whether the active segment is to be closed before `batch` is appended.
+#[inline]
 pub(super) fn must_roll(active: SegmentSummary, batch: RollParams, config: &TopicConfig) -> bool {
     if active.len == 0 {
         return false;

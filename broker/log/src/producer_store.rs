@@ -180,6 +180,7 @@ impl ProducerStore {
         true
     }
 
+    #[inline]
     pub(super) fn appended(&self, batch: &Batch, now: Timestamp) {
         if !batch.header.has_producer() {
             return;

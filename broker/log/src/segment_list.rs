@@ -61,6 +61,7 @@ impl LogSegments {
         *self.list.write() = segments;
     }
 
+    #[inline]
     pub(super) fn read(&self) -> RwLockReadGuard<'_, Vec<Arc<Segment>>> {
         self.list.read()
     }
@@ -117,6 +118,7 @@ impl LogSegments {
         self.read().iter().map(|segment| segment.facts()).collect()
     }
 
+    #[inline]
     pub(super) fn active(&self) -> Option<Arc<Segment>> {
         self.read().last().cloned()
     }
@@ -151,20 +153,27 @@ impl LogSegments {
     }
 
     /// The segment to which a batch is appended: the active segment, or a new segment if a roll is due.
+    #[inline]
     pub(super) fn segment_for(
         &self,
         batch: RollParams,
         base: Offset,
         config: &TopicConfig,
     ) -> Result<Arc<Segment>, LogError> {
-        let active = self.active();
-        if let Some(active) = &active
-            && !policy::must_roll(active.facts(), batch, config)
-            && (active.len() > 0 || active.base == base)
-        {
-            return Ok(Arc::clone(active));
+        match self.active() {
+            Some(active)
+                if !policy::must_roll(active.facts(), batch, config)
+                    && (active.len() > 0 || active.base == base) =>
+            {
+                Ok(active)
+            }
+            active => self.roll_at(base, active),
         }
+    }
 
+    /// Closes the `active` segment, and begins a new segment at `base`.
+    #[cold]
+    fn roll_at(&self, base: Offset, active: Option<Arc<Segment>>) -> Result<Arc<Segment>, LogError> {
         if let Some(active) = &active
             && active.len() > 0
         {

@@ -17,18 +17,20 @@ use std::time::Duration;
 use loggos_protocol::batch::Batch;
 use loggos_protocol::ids::{Offset, Timestamp};
 use loggos_storage::contention::{Bulk, Device};
-use loggos_storage::journal::Lsn;
+use loggos_storage::journal::{Lsn, wake_deferred};
 use loggos_sync::Instant;
 
 use crate::flush::FlushTarget;
 use crate::flush::backlog_credit::{BACKLOGGED_FROM, BacklogCredit};
-use crate::flush::journal_entry::{HeldBatches, UnjournalledBatch};
+use crate::flush::journal_entry::UnjournalledBatch;
 use crate::policy::FlushPolicy;
 use crate::segment::{Segment, WriteMode};
 use crate::{CapturedLogState, Log, LogError, TopicConfig};
 
 /// A log with more unflushed bytes than this starts a flush, whatever `flush.messages` and `flush.ms` say.
 const HELD_BYTES_MAX: usize = 4 << 20;
+/// A log keeps the memory for so many held batches between flushes.
+const HELD_BATCHES_KEPT: usize = 4;
 /// Once a log has journalled this many bytes, its dirty pages are written back ahead of the next checkpoint.
 const WRITEBACK_BYTES: usize = loggos_storage::contention::STEP_BYTES;
 /// After a fetch, this many appended bytes go through the page cache, so that the next fetches needn't read
@@ -46,7 +48,7 @@ pub(super) const BUFFER_LIFETIME: Duration = Duration::from_millis(100);
 /// A log's appended batches that have not been handed to the journal yet, and the state of their flush.
 #[derive(Debug, Default)]
 pub(super) struct UnflushedBatches {
-    held: HeldBatches,
+    held: Vec<UnjournalledBatch>,
     bytes: usize,
     /// The number of records for which no flush was requested yet. `since` is when the first of them was
     /// appended.
@@ -95,13 +97,15 @@ impl UnflushedBatches {
         Self { reset_at, ..Self::default() }
     }
 
+    #[inline]
     fn waited(&self) -> Duration {
         self.since.map_or(Duration::ZERO, |since| since.elapsed())
     }
 
-    /// Removes and returns all batches that wait for a flush. That includes those for which a segment sync is
+    /// Removes all batches that wait for a flush. That includes those for which a segment sync is
     /// running, so `finish_sync` will acknowledge none.
-    fn take(&mut self) -> HeldBatches {
+    #[inline]
+    fn clear(&mut self) {
         self.check_invariants();
         self.bytes = 0;
         self.records = 0;
@@ -109,14 +113,15 @@ impl UnflushedBatches {
         if let SegmentSync::Running(covered) = &mut self.sync {
             *covered = 0;
         }
-        std::mem::take(&mut self.held)
+        self.held.clear();
+        self.held.shrink_to(HELD_BATCHES_KEPT);
     }
 
     /// Drops the batches that wait for a flush, which end at offset `end`, without journalling them. They are
     /// in their segments, and the next checkpoint's sync makes them durable.
     fn leave_to_checkpoint(&mut self, end: Offset) {
         debug_assert!(self.gap <= Some(end), "only a truncation lowers the end of a gap");
-        self.take();
+        self.clear();
         self.gap = Some(end);
     }
 
@@ -141,7 +146,13 @@ impl UnflushedBatches {
     /// direct I/O. `config` must have been read under the writer's lock. Otherwise it could predate a config
     /// change that forbids keeping batches only in memory, and for which [`Self::cancel_write_behind`] has
     /// already run.
+    #[inline]
     pub(super) fn plan_append(&mut self, log: &Log, bytes: usize, config: &TopicConfig, now: Timestamp) {
+        if bytes >= BACKLOGGED_FROM {
+            // The request's earlier, small batches needn't wait for this copy.
+            wake_deferred();
+        }
+
         let spend = |credit: usize| (credit > 0).then(|| credit.saturating_sub(bytes));
         let is_read = log.cache_credit.try_update(Ordering::Relaxed, Ordering::Relaxed, spend).is_ok();
         let pause =
@@ -174,14 +185,17 @@ impl UnflushedBatches {
     }
 
     /// The bytes that wait for a flush, here or in the journal's queue.
+    #[inline]
     fn backlog(&self, log: &Log) -> usize {
         log.core.journal_backlog.load(Ordering::Relaxed) + self.bytes
     }
 
+    #[inline]
     fn may_bypass(&self, log: &Log, more_bytes: usize) -> bool {
         self.may_bypass_with(self.backlog_credit, log, more_bytes)
     }
 
+    #[inline]
     fn may_bypass_with(&self, credit: BacklogCredit, log: &Log, more_bytes: usize) -> bool {
         let commit = &log.commit;
         let is_large = self.backlog(log) + more_bytes >= commit.bypass_threshold;
@@ -191,6 +205,7 @@ impl UnflushedBatches {
 
     /// Remembers a batch that was just appended to its segment, until a flush hands it to the journal. If the
     /// topic never flushes, the batch is left to the next checkpoint instead.
+    #[inline]
     pub(super) fn hold(&mut self, log: &Log, written: UnjournalledBatch, config: &TopicConfig) {
         let header = &written.batch.header;
         debug_assert!(self.gap <= Some(header.base_offset), "held batches follow a gap");
@@ -211,6 +226,7 @@ impl UnflushedBatches {
         self.held.push(written);
     }
 
+    #[inline]
     pub(super) fn flush_if_due(&mut self, log: &Log, config: &TopicConfig) {
         if self.records == 0 {
             return;
@@ -290,20 +306,23 @@ impl UnflushedBatches {
         }
         self.limit_bulk_work(log);
         self.note_dirty(log, self.bytes);
-        log.commit.journal_batches(&log.core, self.take());
+        log.commit.journal_batches(&log.core, &self.held, self.bytes);
+        self.clear();
     }
 
     /// Throttles background I/O on the journal's device, so that journal writes don't queue behind it. Large
     /// segment writes are throttled only if this log makes small appends: a log with many unflushed bytes
     /// needs bandwidth, not low latency.
+    #[inline]
     fn limit_bulk_work(&self, log: &Log) {
-        let device = log.commit.journal().device();
-        device.limit(Bulk::Read);
+        let Some(appended_at) = self.appended_at else { return };
+        log.commit.limit_bulk_work(Bulk::Read, appended_at);
         if !self.backlog_credit.is_left() {
-            device.limit(Bulk::Write);
+            log.commit.limit_bulk_work(Bulk::Write, appended_at);
         }
     }
 
+    #[inline]
     fn note_dirty(&mut self, log: &Log, bytes: usize) {
         let was_due = self.dirty_bytes >= WRITEBACK_BYTES;
         self.dirty_bytes += bytes;
@@ -312,10 +331,13 @@ impl UnflushedBatches {
         }
     }
 
+    #[inline]
     fn charge(&mut self, log: &Log) {
         let bytes = if self.sync == SegmentSync::Idle { 0 } else { self.bytes };
-        log.commit.syncs().change_backlog(self.charged, bytes);
-        self.charged = bytes;
+        if bytes != self.charged {
+            log.commit.syncs().change_backlog(self.charged, bytes);
+            self.charged = bytes;
+        }
     }
 
     fn check_invariants(&self) {
@@ -346,7 +368,13 @@ impl Log {
     /// entry.
     #[inline]
     pub fn exposes_appended(&self, config: &TopicConfig) -> bool {
-        config.exposes_appended() && !self.core.is_reset_in_journal.load(Ordering::Acquire)
+        config.exposes_appended() && self.may_expose_appended()
+    }
+
+    /// Whether `loggos.expose=appended` would be in effect; see [`Log::exposes_appended`].
+    #[inline]
+    pub fn may_expose_appended(&self) -> bool {
+        !self.core.is_reset_in_journal.load(Ordering::Acquire)
     }
 
     /// Starts flushing everything now.
@@ -358,7 +386,7 @@ impl Log {
     /// `flush.ms` apply only to records that no request waits for. The caller may be a network thread.
     #[inline]
     pub fn flush_for_waiter(&self) {
-        if !self.core.with_config(TopicConfig::postpones_exposure) {
+        if !self.core.postpones_exposure() {
             return;
         }
 
@@ -536,7 +564,7 @@ impl FlushTarget for Log {
     /// starts the next flush.
     ///
     /// A reference acknowledges its batch without a copy in the journal. So only the batches that were
-    /// waiting when the sync began get a reference. If those batches were removed during the sync, `take` has
+    /// waiting when the sync began get a reference. If those batches were removed during the sync, `clear` has
     /// set the count in `SegmentSync::Running` to zero.
     fn finish_sync(&self, synced: Result<(), LogError>) {
         let unflushed = &mut self.writer.lock().unflushed;
@@ -548,10 +576,11 @@ impl FlushTarget for Log {
                 debug_assert!(covered == 0 || unflushed.gap.is_none(), "no reference overtakes a gap");
                 unflushed.backlog_credit.note_sync(unflushed.bytes, || self.commit.now());
 
-                let later = unflushed.held.split_off(covered);
-                unflushed.bytes = later.iter().map(|written| written.batch.len()).sum();
-                let durable = std::mem::replace(&mut unflushed.held, later);
-                self.commit.journal_references(&self.core, durable);
+                let durable = &unflushed.held[..covered];
+                let bytes = durable.iter().map(|written| written.batch.len()).sum();
+                self.commit.journal_references(&self.core, durable, bytes);
+                unflushed.bytes -= bytes;
+                unflushed.held = unflushed.held.split_off(covered);
             }
             (Ok(()), _) => {}
             // The sync found no file because the log was deleted, with its directory. That is no disk
@@ -559,7 +588,7 @@ impl FlushTarget for Log {
             (Err(LogError::Io { source, .. }), _)
                 if self.is_closed() && source.kind() == ErrorKind::NotFound =>
             {
-                unflushed.take();
+                unflushed.clear();
             }
             (Err(error), _) => {
                 self.note_failure(&error);

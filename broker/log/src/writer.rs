@@ -33,11 +33,13 @@ enum AppendOrigin {
 impl LogWriter {
     /// Refuses appends and truncations with `Full` while a full disk prevents the checkpoint that completes
     /// the log's recovery.
+    #[inline]
     pub(super) fn check_recorded(&self, log: &Log) -> Result<(), LogError> {
         if self.awaits_checkpoint { Err(log.commit.full_error()) } else { Ok(()) }
     }
 
     /// Gives a batch its offsets and its leader epoch, and writes it.
+    #[inline]
     pub(super) fn append_at_end(
         &mut self,
         log: &Log,
@@ -48,16 +50,13 @@ impl LogWriter {
     ) -> Result<LogAppendInfo, LogError> {
         batch.header.base_offset = log.log_end();
         batch.header.leader_epoch = epoch;
+        let base_offset = batch.header.base_offset;
+        let end = batch.header.next_offset();
 
         self.unflushed.plan_append(log, batch.len(), config, now);
-        self.write(log, &batch, AppendOrigin::Producer, config, now)?;
+        self.write(log, batch, AppendOrigin::Producer, config, now)?;
         self.unflushed.flush_if_due(log, config);
-
-        Ok(LogAppendInfo {
-            base_offset: batch.header.base_offset,
-            end: batch.header.next_offset(),
-            duplicate: false,
-        })
+        Ok(LogAppendInfo { base_offset, end, duplicate: false })
     }
 
     /// Appends a batch that was fetched from the leader, unless the log already has the batch.
@@ -81,19 +80,19 @@ impl LogWriter {
             && let Some(rest) = batch.starting_at(expected)
         {
             debug_assert_eq!(rest.header.next_offset(), batch.header.next_offset(), "a batch keeps its end");
-            return self.write(log, &rest, AppendOrigin::Leader, config, now);
+            return self.write(log, rest, AppendOrigin::Leader, config, now);
         }
 
         if found != expected {
             return Err(LogError::Gap { expected, found });
         }
-        self.write(log, batch, AppendOrigin::Leader, config, now)
+        self.write(log, batch.clone(), AppendOrigin::Leader, config, now)
     }
 
     fn write(
         &mut self,
         log: &Log,
-        batch: &Batch,
+        batch: Batch,
         origin: AppendOrigin,
         config: &TopicConfig,
         now: Timestamp,
@@ -123,7 +122,7 @@ impl LogWriter {
         debug_assert!(segment.base <= header.base_offset, "a batch lies within its segment");
 
         let piece = BatchToAppend {
-            batch,
+            batch: &batch,
             time,
             mode: self.unflushed.write_mode,
             segment_bytes: config.segment_bytes,
@@ -133,7 +132,7 @@ impl LogWriter {
             appended.map_err(|error| LogError::io("append to", segment.path(), error)).inspect_err(failed)?;
 
         self.epochs.appended(header);
-        log.producers.appended(batch, now);
+        log.producers.appended(&batch, now);
         // A replicated batch with offsets that lack a record may have lost tombstones to the leader's
         // compaction, so record that. Don't record it for a produced batch: a mirror writes such gaps, but
         // they are the same in every replica. If the leader counted them as compaction, a follower that is
@@ -144,11 +143,11 @@ impl LogWriter {
         self.changes += 1;
 
         log.segments.tail.lock().push(header, segment.base, position);
-        let written = UnjournalledBatch { segment: segment.base, position, batch: batch.clone(), time };
-        self.unflushed.hold(log, written, config);
+        let end = header.next_offset();
+        self.unflushed.hold(log, UnjournalledBatch { segment: segment.base, position, batch, time }, config);
         // The log end offset advances last, because readers don't take the writer's lock, and expect to find
         // every batch below that offset.
-        log.core.appended(header.next_offset());
+        log.core.appended(end);
         Ok(())
     }
 

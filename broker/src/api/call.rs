@@ -3,7 +3,7 @@
 use std::pin::Pin;
 use std::sync::Arc;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use futures::FutureExt;
 use loggos_budget::Permit;
 use loggos_protocol::error::WireError;
@@ -42,7 +42,7 @@ pub enum HandlerResult {
 /// What the connection does to answer a request.
 #[derive(Debug)]
 pub enum ResponseAction {
-    Frame(Bytes),
+    Frame(BytesMut),
     /// Send a Fetch response whose records are slices of segment files.
     Reply(Vec<Part<LogSlice>>),
     /// Send a large Fetch response that is down-converted for an old consumer while it is being sent.
@@ -56,7 +56,7 @@ pub enum ResponseAction {
 impl ResponseAction {
     fn of(frame: Result<Bytes, WireError>) -> Self {
         match frame {
-            Ok(bytes) => Self::Frame(bytes),
+            Ok(bytes) => Self::Frame(bytes.into()),
             Err(error) => Self::Close(error.to_string()),
         }
     }
@@ -133,44 +133,62 @@ pub async fn begin(
         let call =
             RequestAttempt { context: &context, request: &request, entries_max: limit.entries(), is_final };
         match throttling::timed(&context.throttle, || dispatch(&call)) {
-            Ok(progress) => {
+            Ok(AttemptOutcome::Begun(progress)) => {
                 let progress = throttling::timed_progress(context.throttle, progress);
                 return connection.order.schedule(header.key(), progress).holding(limit.into_room());
             }
-            Err(EarlyExit::Complete(outcome)) => return HandlerResult::Complete(outcome),
-            Err(EarlyExit::Paused(rest)) => {
+            Ok(AttemptOutcome::Paused(rest)) => {
                 return throttling::timed_progress(context.throttle, rest.await).holding(limit.into_room());
             }
-            Err(EarlyExit::TooManyEntries) => match Box::pin(limit.raise(&request)).await {
-                Ok(()) => continue,
-                Err(refusal) => return HandlerResult::Complete(ResponseAction::Close(refusal.to_string())),
-            },
-            Err(EarlyExit::RefreshAcls) => Box::pin(security.store.refresh()).await,
-            Err(EarlyExit::MayLead(partitions)) => Box::pin(leader_change::wait(broker, partitions)).await,
-            Err(EarlyExit::Moving(partition)) => {
+            Ok(AttemptOutcome::AwaitsLeadership(partitions)) => {
+                Box::pin(leader_change::wait(broker, partitions)).await;
+                is_final = true;
+            }
+            Ok(AttemptOutcome::AwaitsMove(partition)) => {
                 Box::pin(broker.table.producer_pauses.wait(partition)).await;
-                continue;
+            }
+            Err(AdmissionError::Refused(response)) => return HandlerResult::Complete(response),
+            Err(AdmissionError::Denied) => {
+                Box::pin(security.store.refresh()).await;
+                is_final = true;
+            }
+            Err(AdmissionError::TooManyEntries) => {
+                if let Err(refusal) = Box::pin(limit.raise(&request)).await {
+                    return HandlerResult::Complete(ResponseAction::Close(refusal.to_string()));
+                }
             }
         }
-        is_final = true;
     }
 }
 
-/// Why an attempt to dispatch a request ended without a result from its handler.
-pub(super) enum EarlyExit {
-    /// An operation was denied, perhaps by stale ACLs, so refresh the ACLs and retry.
-    RefreshAcls,
-    /// This broker may just have been elected leader of these partitions, so wait for the metadata and retry.
-    MayLead(Vec<Arc<Partition>>),
-    /// This partition is switching to another log directory, so retry after the switch.
-    Moving(ReplicaKey),
-    /// The request names more partitions or other items than its [`EntryLimit`] allows. Retry with the higher
-    /// limit, unless the request had that limit already.
-    TooManyEntries,
+/// How far a handler has come with a request that was admitted.
+pub(super) enum AttemptOutcome {
+    /// The request's first phase is done.
+    Begun(HandlerResult),
     /// A Produce request must wait before it appends, for slow validation or for the disk. The future does
     /// the append, and the connection begins no later request until the future has completed.
     Paused(Pin<Box<dyn Future<Output = HandlerResult> + Send>>),
-    Complete(ResponseAction),
+    /// This broker may just have been elected leader of these partitions, so wait for the metadata and retry.
+    AwaitsLeadership(Vec<Arc<Partition>>),
+    /// This partition is switching to another log directory, so retry after the switch.
+    AwaitsMove(ReplicaKey),
+}
+
+impl From<HandlerResult> for AttemptOutcome {
+    fn from(progress: HandlerResult) -> Self {
+        Self::Begun(progress)
+    }
+}
+
+/// Why a request doesn't reach its handler in this attempt.
+pub(super) enum AdmissionError {
+    /// An operation was denied, perhaps by stale ACLs, so refresh the ACLs and retry.
+    Denied,
+    /// The request names more partitions or other items than its [`EntryLimit`] allows. Retry with the higher
+    /// limit, unless the request had that limit already.
+    TooManyEntries,
+    /// The request is malformed, not served or finally denied, and this is the answer.
+    Refused(ResponseAction),
 }
 
 /// One attempt to handle a request. A handler gets the body only through [`RequestAttempt::admit`], which
@@ -189,11 +207,11 @@ impl<'a> RequestAttempt<'a> {
     ///
     /// This function is compiled once per API key, so code that doesn't depend on `T` belongs in another
     /// function.
-    pub(super) fn admit<T: ServedRequest>(&self) -> Result<(T, ResponseFinisher<T>), EarlyExit> {
+    pub(super) fn admit<T: ServedRequest>(&self) -> Result<(T, ResponseFinisher<T>), AdmissionError> {
         let mut body: T =
             self.request.decode_within(self.entries_max).map_err(|error| self.unreadable(error))?;
         if body.entries() > self.entries_max {
-            return Err(EarlyExit::TooManyEntries);
+            return Err(AdmissionError::TooManyEntries);
         }
 
         let mut responder = ResponseFinisher { amendment: None, change: None };
@@ -207,7 +225,7 @@ impl<'a> RequestAttempt<'a> {
                 AuthorizationResult::Pass => {}
                 AuthorizationResult::Amend(amendment) => responder.amendment = Some(amendment),
                 AuthorizationResult::Deny(response) => {
-                    return Err(EarlyExit::Complete(responder.reply(self.context, response)));
+                    return Err(AdmissionError::Refused(responder.reply(self.context, response)));
                 }
             }
         }
@@ -224,7 +242,7 @@ impl<'a> RequestAttempt<'a> {
     pub(super) fn admit_in_place<T>(
         &self,
         read: impl FnOnce(&Request, Option<&mut RequestAuthorizer<'_>>) -> Result<T, WireError>,
-    ) -> Result<T, EarlyExit> {
+    ) -> Result<T, AdmissionError> {
         let mut check = self.check(false);
         let body = read(self.request, check.as_mut()).map_err(|error| self.unreadable(error))?;
         if let Some(check) = check {
@@ -234,10 +252,12 @@ impl<'a> RequestAttempt<'a> {
     }
 
     #[cold]
-    fn unreadable(&self, error: WireError) -> EarlyExit {
+    fn unreadable(&self, error: WireError) -> AdmissionError {
         match error {
-            WireError::TooManyElements { .. } if self.entries_max < usize::MAX => EarlyExit::TooManyEntries,
-            error => EarlyExit::Complete(ResponseAction::of(Err(error))),
+            WireError::TooManyElements { .. } if self.entries_max < usize::MAX => {
+                AdmissionError::TooManyEntries
+            }
+            error => AdmissionError::Refused(ResponseAction::of(Err(error))),
         }
     }
 
@@ -268,9 +288,9 @@ impl<'a> RequestAttempt<'a> {
     fn report(
         &self,
         RequestAuthorizer { denials, grants, .. }: RequestAuthorizer<'_>,
-    ) -> Result<Vec<String>, EarlyExit> {
+    ) -> Result<Vec<String>, AdmissionError> {
         if !denials.is_empty() && !self.is_final && self.context.access.enforcement() == Enforcement::On {
-            return Err(EarlyExit::RefreshAcls);
+            return Err(AdmissionError::Denied);
         }
 
         for ruling in denials.iter().chain(grants.iter().flatten()) {

@@ -2,14 +2,14 @@
 
 use std::future::poll_fn;
 use std::net::SocketAddr;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::task::Poll;
 use std::time::Duration;
 
+use futures::FutureExt;
 use parking_lot::Mutex;
-use tokio::time::{Instant, Sleep, sleep_until};
+use tokio::time::Instant;
 
 use super::LocalEndpoint;
 use super::departed_brokers::KnownSilences;
@@ -19,6 +19,7 @@ use super::fetch::pipeline::FetchPipeline;
 use super::fetch::session_cache::FetchSessions;
 use super::request_order::RequestOrder;
 use crate::group::ClientConnection;
+use crate::lazy_timer::LazyTimer;
 use crate::partition::ProducerOrder;
 use crate::security::{ClientIdentity, ConnectionThrottle};
 use crate::share_delivery::{ShareSession, ShareSessionGuard};
@@ -46,7 +47,7 @@ pub struct ApiConnection {
     pub(super) fetch_pipeline: FetchPipeline,
     pub(crate) overtaking: FetchInterrupter,
     pub(super) backlog: ConsumerBacklog,
-    timer: Mutex<Option<Pin<Box<Sleep>>>>,
+    timer: Mutex<LazyTimer>,
     share_sessions: Mutex<Vec<ShareSessionGuard>>,
 }
 
@@ -79,6 +80,7 @@ impl ApiConnection {
         }
     }
 
+    #[inline]
     pub fn identity(&self) -> Arc<ClientIdentity> {
         Arc::clone(&self.identity.lock())
     }
@@ -89,30 +91,16 @@ impl ApiConnection {
         *self.identity.lock() = Arc::new(identity);
     }
 
-    /// Awaits `work`, and returns `None` if `deadline` passes first.
-    ///
-    /// All calls share the connection's one timer, which is enough because a connection awaits its Produce
-    /// responses one at a time. If an earlier call has set the timer to fire before `deadline`, the timer is
-    /// reset only once it fires, because setting a timer takes a lock that all threads share.
-    pub(super) fn until<T>(
+    /// Awaits `work`, but not beyond `deadline`. All calls share the connection's one timer, which is enough
+    /// because a connection awaits its Produce responses one at a time.
+    pub(super) fn until(
         &self,
         deadline: Instant,
-        mut work: impl Future<Output = T> + Unpin,
-    ) -> impl Future<Output = Option<T>> {
-        poll_fn(move |task| {
-            if let Poll::Ready(done) = Pin::new(&mut work).poll(task) {
-                return Poll::Ready(Some(done));
-            }
-
-            let mut timer = self.timer.lock();
-            let timer = timer.get_or_insert_with(|| Box::pin(sleep_until(deadline)));
-            if timer.deadline() < deadline && timer.as_mut().poll(task).is_pending() {
-                return Poll::Pending;
-            }
-            if timer.deadline() != deadline {
-                timer.as_mut().reset(deadline);
-            }
-            timer.as_mut().poll(task).map(|()| None)
+        mut work: impl Future<Output = ()> + Unpin,
+    ) -> impl Future<Output = ()> {
+        poll_fn(move |task| match work.poll_unpin(task) {
+            Poll::Ready(()) => Poll::Ready(()),
+            Poll::Pending => self.timer.lock().poll_until(deadline, task),
         })
     }
 

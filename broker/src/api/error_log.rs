@@ -13,6 +13,7 @@ const DESCRIPTION_MAX: usize = 600;
 
 impl RequestContext {
     /// Logs that `what` failed with `code`, if that error needs an operator's attention.
+    #[inline]
     pub(super) fn log_error(&self, code: ErrorCode, what: impl Display) {
         if let Some(remedy) = remedy(code) {
             self.log_error_with(code, what, remedy);

@@ -16,13 +16,8 @@ use crate::partition::Partition;
 /// The longest that a Produce request waits for this broker to become the partition's leader.
 const HOLD_MAX: Duration = Duration::from_millis(100);
 
-/// The replicas among `replicas` that are in-sync followers, and so may just have been elected. Normally
-/// there are none.
-pub(super) fn candidates<'a>(replicas: impl Iterator<Item = &'a Arc<Partition>>) -> Vec<Arc<Partition>> {
-    replicas.filter(|found| !found.leads() && found.replica.is_in_sync()).cloned().collect()
-}
-
-/// Waits until this broker leads all `candidates`, or the registry shows that it has not been elected.
+/// Waits until this broker leads all `candidates`, which are in-sync followers, or the registry shows that it
+/// has not been elected.
 pub(super) async fn wait(context: &BrokerContext, candidates: Vec<Arc<Partition>>) {
     let mut applied = context.table.applied();
     let leading = async {

@@ -58,7 +58,7 @@ use crate::controller::AdminError;
 
 pub use addresses::LocalEndpoint;
 pub use admin::broker_loggers::LogLevels;
-use call::{EarlyExit, RequestAttempt};
+use call::{AdmissionError, AttemptOutcome, RequestAttempt};
 pub use call::{HandlerResult, PendingResponse, ResponseAction, begin};
 pub use connection::ApiConnection;
 use context::RequestContext;

@@ -53,6 +53,7 @@ impl RequestOrder {
     /// Gives a request its place in the connection's order. An OffsetCommit takes its place itself when first
     /// polled, so it is polled once here. Any other unfinished request, except Produce and Fetch, gets a
     /// place that makes later commits wait until it has completed.
+    #[inline]
     pub(super) fn schedule(&self, key: ApiKey, progress: HandlerResult) -> HandlerResult {
         match (key, progress) {
             (ApiKey::Produce | ApiKey::Fetch, progress) | (_, progress @ HandlerResult::Complete(_)) => {

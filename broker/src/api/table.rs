@@ -5,7 +5,7 @@ use loggos_protocol::kafka::KafkaRequest;
 
 use super::entry_counts::CountableRequest;
 use super::guard::{AuthorizationResult, RequestAuthorizer};
-use super::{EarlyExit, HandlerResult, RequestAttempt};
+use super::{AdmissionError, AttemptOutcome, RequestAttempt};
 
 /// A request type that has a row in the table of API keys.
 pub(super) trait ServedRequest: KafkaRequest + CountableRequest {
@@ -17,7 +17,7 @@ pub(super) trait ServedRequest: KafkaRequest + CountableRequest {
 
     /// Runs the part of the request that must keep the order of the connection's requests, such as decoding
     /// and authorization. Returns the response, or a future of it.
-    fn begin(call: &RequestAttempt<'_>) -> Result<HandlerResult, EarlyExit>;
+    fn begin(call: &RequestAttempt<'_>) -> Result<AttemptOutcome, AdmissionError>;
 
     fn set_throttle_time(_response: &mut Self::Response, _ms: i32) {}
 
@@ -40,7 +40,7 @@ pub(super) trait ServedRequest: KafkaRequest + CountableRequest {
 /// |---|---|
 /// | `sync` | `fn(&RequestContext, Request) -> Response` |
 /// | `async` | `async fn(&RequestContext, Request) -> Response` |
-/// | `begin` | `fn(&RequestAttempt) -> Result<HandlerResult, EarlyExit>`, which runs both phases itself |
+/// | `begin` | `fn(&RequestAttempt) -> Result<impl Into<AttemptOutcome>, AdmissionError>`, for both phases |
 ///
 /// The option `throttled` sets the response's `throttle_time_ms`. With `audited`, the request must implement
 /// `AuditedRequest`. The server handles the `login` keys itself.
@@ -58,11 +58,11 @@ macro_rules! api_keys {
             matches!(key as i16, $(messages::$login::KEY)|+ $(| messages::$request::KEY)+)
         }
 
-        fn dispatch(call: &RequestAttempt<'_>) -> Result<HandlerResult, EarlyExit> {
+        fn dispatch(call: &RequestAttempt<'_>) -> Result<AttemptOutcome, AdmissionError> {
             let key = call.context.header.key();
             match key as i16 {
                 $(messages::$request::KEY => <messages::$request as ServedRequest>::begin(call),)+
-                _ => Err(EarlyExit::Complete(ResponseAction::Close(format!("{key:?} is not served")))),
+                _ => Err(AdmissionError::Refused(ResponseAction::Close(format!("{key:?} is not served")))),
             }
         }
 
@@ -72,7 +72,7 @@ macro_rules! api_keys {
             // Not inlined, because the locals of all handlers would then share one large stack frame with
             // Produce and Fetch.
             #[inline(never)]
-            fn begin(call: &RequestAttempt<'_>) -> Result<HandlerResult, EarlyExit> {
+            fn begin(call: &RequestAttempt<'_>) -> Result<AttemptOutcome, AdmissionError> {
                 table::api_keys!(@$kind $module::$handler, call)
             }
 
@@ -100,12 +100,12 @@ macro_rules! api_keys {
         }
     };
     (@begin $handler:path, $call:ident) => {
-        $handler($call)
+        $handler($call).map(AttemptOutcome::from)
     };
     (@sync $handler:path, $call:ident) => {{
         let (request, responder) = $call.admit::<Self>()?;
         let context = $call.handler_context(responder.transitions());
-        Ok(HandlerResult::Complete(responder.reply(&context, $handler(&context, request))))
+        Ok(HandlerResult::Complete(responder.reply(&context, $handler(&context, request))).into())
     }};
     (@async $handler:path, $call:ident) => {{
         let (request, responder) = $call.admit::<Self>()?;
@@ -113,7 +113,8 @@ macro_rules! api_keys {
         Ok(HandlerResult::pending(async move {
             let response = $handler(&context, request).await;
             responder.reply(&context, response)
-        }))
+        })
+        .into())
     }};
     (@throttled) => {
         fn set_throttle_time(response: &mut Self::Response, ms: i32) {

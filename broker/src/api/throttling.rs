@@ -36,6 +36,7 @@ const fn can_be_rejected(header: &RequestHeader) -> bool {
 }
 
 /// The `throttle_time_ms` of a response.
+#[inline]
 pub(super) fn time_ms(throttle: &ConnectionThrottle, header: &RequestHeader) -> i32 {
     throttle.time_ms(quota_of(header))
 }
@@ -86,6 +87,7 @@ pub(super) async fn admit(
 }
 
 /// Runs `work`, and charges its time to `request_percentage`.
+#[inline]
 pub(super) fn timed<T>(throttle: &ConnectionThrottle, work: impl FnOnce() -> T) -> T {
     let began = throttle.limit(QuotaType::Request).map(|_| Instant::now());
     let result = work();
@@ -97,6 +99,7 @@ pub(super) fn timed<T>(throttle: &ConnectionThrottle, work: impl FnOnce() -> T) 
 
 /// Wraps the future of a pending response, so that the time spent polling it is charged to the
 /// `request_percentage` quota. Time spent waiting is not charged.
+#[inline]
 pub(super) fn timed_progress(throttle: ConnectionThrottle, progress: HandlerResult) -> HandlerResult {
     match progress {
         HandlerResult::Pending(mut future) if throttle.limit(QuotaType::Request).is_some() => {

@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 use bytes::Bytes;
 use loggos_protocol::batch::{
     self, Batch, BatchError, BatchHeader, Compression, CompressionSetting, DEFAULT_RECORDS_LIMIT, Limits,
-    RecordFault, RecordRules, WalkedBatch,
+    RecordFault, RecordRules,
 };
 use loggos_protocol::ids::{Offset, Timestamp};
 use loggos_protocol::kafka::messages::produce_response::BatchIndexAndErrorMessage;
@@ -156,7 +156,10 @@ pub(crate) type BatchValidation = Result<Batch, BatchRejection>;
 pub(crate) struct AppendPolicy {
     is_offsets_topic: bool,
     /// Whether the topic is a mirror's destination, which accepts every batch that the source topic holds.
-    is_copy: bool,
+    pub(super) is_copy: bool,
+    pub(super) uses_append_time: bool,
+    /// Whether the topic has `loggos.expose=appended`.
+    pub(super) exposes_appended: bool,
     max_bytes: usize,
     /// How many milliseconds a record's timestamp may be before and after the current time.
     tolerance: Option<(i64, i64)>,
@@ -172,6 +175,8 @@ impl AppendPolicy {
         Self {
             is_offsets_topic: topic == OFFSETS_TOPIC,
             is_copy,
+            uses_append_time: config.uses_append_time(),
+            exposes_appended: config.exposes_appended(),
             max_bytes: if is_copy { usize::MAX } else { config.max_message_bytes },
             tolerance: (!is_copy && !config.uses_append_time()).then_some(tolerance),
             needs_keys: !is_copy && config.cleanup_policy.compact,
@@ -183,46 +188,54 @@ impl AppendPolicy {
 
     /// Validates a batch and its records, except for their schemas, and converts the batch to the topic's
     /// compression codec.
-    pub fn check(&self, bytes: &Bytes, now: Timestamp) -> BatchValidation {
-        let batch = self.check_header(bytes)?;
-        if self.is_copy {
-            return Ok(with_greatest_time(batch));
-        }
-
-        let (checked, _) = self.check_records(batch, now, DEFAULT_RECORDS_LIMIT)?;
-        checked
+    pub fn check(&self, bytes: Bytes, now: Timestamp) -> BatchValidation {
+        let mut batch = self.check_header(bytes)?;
+        self.check_payload(&mut batch, now)?;
+        Ok(batch)
     }
 
     /// Validates a batch like [`check`](Self::check), if that is cheap enough for the network thread, and
     /// deducts the work from `allowance`. Returns `None` if the batch needs recompression, or more work than
     /// `allowance` has left.
+    #[inline]
     pub fn check_quickly(
         &self,
-        bytes: &Bytes,
+        bytes: Bytes,
         now: Timestamp,
         allowance: &mut InlineValidationBudget,
     ) -> Option<BatchValidation> {
-        let Ok(header) = BatchHeader::decode(bytes) else { return Some(self.check(bytes, now)) };
-        let is_compressed = header.compression() != Ok(Compression::None);
-        let completes_copy = self.is_copy && is_compressed && !header.has_max_timestamp();
-        if completes_copy || self.recompresses(&header) {
-            return None;
-        }
-
-        if self.is_copy || !is_compressed {
-            allowance.left = allowance.left.checked_sub(bytes.len() / PLAIN_SPEEDUP)?;
-            return Some(self.check(bytes, now));
-        }
-
-        let limit = allowance.left;
-        let expected_bytes = bytes.len().saturating_mul(EXPECTED_RATIO);
-        if expected_bytes > limit {
-            return None;
-        }
-        let batch = match self.check_header(bytes) {
+        allowance.left = allowance.left.checked_sub(bytes.len() / PLAIN_SPEEDUP)?;
+        let mut batch = match self.check_header(bytes) {
             Ok(batch) => batch,
             Err(rejection) => return Some(Err(rejection)),
         };
+
+        let is_compressed = batch.header.compression() != Ok(Compression::None);
+        let completes_copy = self.is_copy && is_compressed && !batch.header.has_max_timestamp();
+        if completes_copy || self.recompresses(&batch.header) {
+            return None;
+        }
+
+        let checked = if is_compressed && !self.is_copy {
+            self.check_compressed(&mut batch, now, allowance)?
+        } else {
+            self.check_payload(&mut batch, now)
+        };
+        Some(checked.map(|()| batch))
+    }
+
+    /// Checks the records of a compressed batch; `None` if they may be larger than `allowance` has left.
+    fn check_compressed(
+        &self,
+        batch: &mut Batch,
+        now: Timestamp,
+        allowance: &mut InlineValidationBudget,
+    ) -> Option<Result<(), BatchRejection>> {
+        let limit = allowance.left;
+        let expected_bytes = batch.len().saturating_mul(EXPECTED_RATIO);
+        if expected_bytes > limit {
+            return None;
+        }
 
         // A failed validation may have decompressed up to the limit, and so is charged the whole limit.
         let (checked, record_bytes) = match self.check_records(batch, now, limit) {
@@ -245,41 +258,56 @@ impl AppendPolicy {
     /// If the topic is a mirror's destination, marks a batch with a positive base offset as one that must be
     /// appended at that offset. Such a batch comes from the mirror, since ordinary producers send the base
     /// offset 0.
+    #[inline]
     pub fn imply_offset(&self, header: &mut BatchHeader) {
         if self.is_copy && !header.has_given_offset() && header.base_offset > Offset::ZERO {
             header.give_offset(header.base_offset);
         }
     }
 
+    #[inline]
     fn times(&self, now: Timestamp) -> RangeInclusive<i64> {
         let around = |(before, after)| now.raw().saturating_sub(before)..=now.raw().saturating_add(after);
         self.tolerance.map_or(i64::MIN..=i64::MAX, around)
     }
 
+    #[inline]
     fn recompresses(&self, header: &BatchHeader) -> bool {
         self.compression.is_some_and(|target| header.compression() != Ok(target.codec))
     }
 
-    fn check_header(&self, bytes: &Bytes) -> BatchValidation {
+    #[inline(always)]
+    fn check_header(&self, bytes: Bytes) -> BatchValidation {
         if self.is_offsets_topic {
             return Err(BatchRejection::of_offsets_topic());
         }
-
-        let limits = Limits::produced(self.max_bytes).with_offsets_given(self.is_copy);
-        // `validate` rejects a partition's data that holds more than one batch, so `pop` takes the only
-        // batch.
-        batch::validate(bytes.clone(), &limits)?.pop().ok_or_else(|| ErrorCode::INVALID_RECORD.into())
+        Ok(batch::validate(bytes, &Limits::produced(self.max_bytes).with_offsets_given(self.is_copy))?)
     }
 
-    /// Checks each record against the topic's rules. Returns the accepted batch or its rejection, and the
-    /// records' decompressed size. The outer error means that the records are malformed, or decompress to
-    /// more than `limit` bytes.
+    #[inline(always)]
+    fn check_payload(&self, batch: &mut Batch, now: Timestamp) -> Result<(), BatchRejection> {
+        if self.is_copy {
+            // Fill in the max timestamp if the producer has omitted it, because retention and timestamp
+            // lookups need that field. Ignore an error: a mirror's destination accepts every batch of the
+            // source topic, even a batch whose records can't be decoded.
+            let _ = batch.complete_times();
+            return Ok(());
+        }
+
+        let (checked, _) = self.check_records(batch, now, DEFAULT_RECORDS_LIMIT)?;
+        checked
+    }
+
+    /// Checks each record against the topic's rules. Returns whether the batch is accepted, and the records'
+    /// decompressed size. The outer error means that the records are malformed, or decompress to more than
+    /// `limit` bytes.
+    #[inline(always)]
     fn check_records(
         &self,
-        batch: Batch,
+        batch: &mut Batch,
         now: Timestamp,
         limit: usize,
-    ) -> Result<(BatchValidation, usize), BatchError> {
+    ) -> Result<(Result<(), BatchRejection>, usize), BatchError> {
         let rules = RecordRules {
             needs_keys: self.needs_keys,
             times: self.times(now),
@@ -290,19 +318,10 @@ impl AppendPolicy {
         let mut invalid =
             InvalidRecords { times: &rules.times, named: Vec::new(), count: 0, has_invalid_time: false };
 
-        let WalkedBatch { batch, record_bytes } =
-            batch::walk(batch, &rules, &mut |index, fault| invalid.add(index, fault))?;
-        Ok((invalid.into_rejection().map_or(Ok(batch), Err), record_bytes))
+        let record_bytes = batch::walk(batch, &rules, &mut |index, fault| invalid.add(index, fault))?;
+        let rejection = if invalid.count == 0 { None } else { invalid.into_rejection() };
+        Ok((rejection.map_or(Ok(()), Err), record_bytes))
     }
-}
-
-/// Fills in a mirrored batch's max timestamp if the producer omitted it. Retention and timestamp lookups need
-/// that field.
-fn with_greatest_time(mut batch: Batch) -> Batch {
-    // Ignore the error, because a mirror's destination accepts every batch of the source topic, even a batch
-    // whose records can't be decoded.
-    let _ = batch.complete_times();
-    batch
 }
 
 #[cfg(test)]
@@ -337,7 +356,7 @@ mod tests {
     }
 
     fn outcome(policy: AppendPolicy, bytes: &Bytes) -> Result<Batch, ErrorCode> {
-        policy.check(bytes, NOW).map_err(|rejection| rejection.code)
+        policy.check(bytes.clone(), NOW).map_err(|rejection| rejection.code)
     }
 
     fn with_codec(compression_type: CompressionType, offsets: AppendOffsets) -> AppendPolicy {
@@ -357,7 +376,7 @@ mod tests {
             assert!(outcome(policy, &bytes).is_ok());
 
             let mut allowance = InlineValidationBudget::default();
-            std::iter::from_fn(|| policy.check_quickly(&bytes, NOW, &mut allowance)).count()
+            std::iter::from_fn(|| policy.check_quickly(bytes.clone(), NOW, &mut allowance)).count()
         };
         assert_eq!(quick_checks(plain(), Compression::None, 1_000_000), 16);
         assert_eq!(quick_checks(plain(), Compression::Lz4, 100_000), 20);
@@ -425,7 +444,7 @@ mod tests {
         let indexes =
             |rejection: &BatchRejection| rejection.records.iter().map(|one| one.batch_index).collect();
         strict()
-            .check(&builder.build().to_bytes(), NOW)
+            .check(builder.build().to_bytes(), NOW)
             .map(drop)
             .map_err(|rejection| (rejection.code, indexes(&rejection)))
     }

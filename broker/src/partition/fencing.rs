@@ -89,6 +89,7 @@ impl LeaderFencing {
 
     /// Whether the lease holds, and vouches for a leadership that this broker took up in the broker epoch
     /// `applied_in`. A leadership from before the broker's latest registration is not covered.
+    #[inline]
     pub(super) fn covers(&self, applied_in: BrokerEpoch, now: Moment) -> bool {
         // Read the lease before `required_epoch`. A new registration raises `required_epoch` before it renews
         // the lease, so in this order a renewed lease is never paired with the old epoch.
@@ -107,6 +108,7 @@ impl LeaderFencing {
     }
 
     /// Whether the broker is shutting down, and so hands all of its partitions over.
+    #[inline]
     pub(super) fn is_stopping(&self) -> bool {
         self.is_stopping.load(Ordering::Acquire)
     }

@@ -172,11 +172,11 @@ impl FollowerMonitor {
 
         let is_cut_off = matches!(self.standing, BrokerLeaseState::CutOff(_));
         for partition in table.all() {
-            let waiters = &partition.replica.progress.waiters;
+            let progress = &partition.replica.progress;
             if is_cut_off && partition.leads() && !partition.leader.is_confirmed() {
-                waiters.fail(ErrorCode::NOT_LEADER_OR_FOLLOWER);
+                progress.fail_waiters(ErrorCode::NOT_LEADER_OR_FOLLOWER);
             } else {
-                waiters.moved();
+                progress.fetches.moved();
             }
             consume_budget().await;
         }

@@ -16,7 +16,7 @@ use super::failure_detector::{FailingFollowers, FollowerProgress};
 use super::fencing::UnleasedPhase;
 use super::remote_log::RemoteLog;
 use super::replica::{LocalReplica, check_epoch};
-use super::replication::{FollowerPosition, IsrChange, ReplicaRole};
+use super::replication::{FollowerPosition, IsrChange, ReplicaRole, ReplicationState};
 
 pub struct Leader {
     replica: Arc<LocalReplica>,
@@ -113,17 +113,31 @@ impl Leader {
     /// is committed. With clean elections, recent fetches from every electable replica can substitute for the
     /// broker's lease.
     pub(crate) fn check_writable(&self, current_epoch: LeaderEpoch) -> Result<LeaderEpoch, ErrorCode> {
+        self.replica.check_responsive().or(Err(ErrorCode::NOT_LEADER_OR_FOLLOWER))?;
+        let is_leased = self.replica.has_lease();
+        self.check_append(&self.replica.replication(), current_epoch, is_leased)
+    }
+
+    /// Like [`Leader::check_writable`], for a caller that has checked the disk and the lease, and has locked
+    /// the `replication` state.
+    #[inline]
+    pub(super) fn check_append(
+        &self,
+        replication: &ReplicationState,
+        current_epoch: LeaderEpoch,
+        is_leased: bool,
+    ) -> Result<LeaderEpoch, ErrorCode> {
         // With unclean elections allowed, the next leader may lack committed records. Such a topic accepts
         // appends only while the broker's lease rules out another leader.
         let needs_lease = self.replica.progress.needs_lease.load(Ordering::Relaxed);
-        let is_confirmed = if needs_lease { self.replica.has_lease() } else { self.is_confirmed() };
+        let is_confirmed = is_leased || (!needs_lease && self.is_followed(replication));
         // Produce requests carry no leader epoch, so producers don't expect leader epoch errors.
-        let epoch =
-            self.check_role(current_epoch, is_confirmed).or(Err(ErrorCode::NOT_LEADER_OR_FOLLOWER))?;
+        let epoch = self.check_role_in(replication, current_epoch, is_confirmed);
+        let epoch = epoch.or(Err(ErrorCode::NOT_LEADER_OR_FOLLOWER))?;
 
-        if !self.awaits_comparison() {
+        if !replication.awaits_comparison() {
             Ok(epoch)
-        } else if self.replica.has_enough_in_sync() {
+        } else if replication.progress().enough {
             Err(ErrorCode::NOT_LEADER_OR_FOLLOWER)
         } else {
             Err(ErrorCode::NOT_ENOUGH_REPLICAS)
@@ -132,13 +146,19 @@ impl Leader {
 
     fn check_role(&self, current_epoch: LeaderEpoch, may_act: bool) -> Result<LeaderEpoch, ErrorCode> {
         self.replica.check_responsive()?;
-        let (leads, epoch) = {
-            let replication = self.replica.replication();
-            (replication.leads(), replication.role().leader_epoch)
-        };
+        self.check_role_in(&self.replica.replication(), current_epoch, may_act)
+    }
 
+    #[inline]
+    fn check_role_in(
+        &self,
+        replication: &ReplicationState,
+        current_epoch: LeaderEpoch,
+        may_act: bool,
+    ) -> Result<LeaderEpoch, ErrorCode> {
+        let epoch = replication.role().leader_epoch;
         // A tiered partition's new leader serves only once its log is known to continue the remote log.
-        if !leads || !may_act || !self.remote.is_settled(epoch) {
+        if !replication.leads() || !may_act || !self.remote.is_settled(epoch) {
             return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
         }
         check_epoch(epoch, current_epoch)?;
@@ -148,12 +168,12 @@ impl Leader {
     /// Whether this broker is confirmed as the leader: by its lease, or by recent fetches from every replica
     /// that could be elected instead.
     pub(crate) fn is_confirmed(&self) -> bool {
-        if self.replica.has_lease() {
-            return true;
-        }
+        self.replica.has_lease() || self.is_followed(&self.replica.replication())
+    }
 
+    /// Whether every replica that could be elected instead has recently fetched from this leader.
+    fn is_followed(&self, replication: &ReplicationState) -> bool {
         let progress = &self.replica.progress;
-        let replication = self.replica.replication();
         let ReplicaRole { leader, replicas, .. } = replication.role();
         if progress.needs_lease.load(Ordering::Relaxed) {
             // This topic allows unclean elections, which can choose any replica, so every other replica must

@@ -26,7 +26,7 @@
 //! | `failure_detector` | Which followers make no progress (pure) |
 //! | `follower_monitor` | Samples the followers' progress, and ends waits when the lease has ended |
 //! | `divergence` | Log divergence between a follower and its leader (pure) |
-//! | `purgatory` | Parked produces and fetches |
+//! | `purgatory`, `ack_ticket` | Parked produces and fetches; one wait for all batches of a request |
 //! | `producer_order` | Keeps a producer's batches behind one that it will retry (pure) |
 //! | `producer_pauses` | Holds producers back while a leader changes its log directory |
 //! | `transaction_verification` | The verification of transactional batches (pure) |
@@ -40,6 +40,7 @@
 //!
 //! Calls go only from the partition to the log. The log's results return through futures.
 
+mod ack_ticket;
 pub(crate) mod append_policy;
 mod appender;
 pub mod changes;
@@ -88,7 +89,11 @@ use remote_log::RemoteLog;
 use replication::{ReplicaRole, ReplicationState};
 use retention::PartitionRetention;
 
-pub use appender::{Acks, Appender, DelayedProduce, RETRY_BATCH, TransactionVerifier, TransactionalBatch};
+pub use ack_ticket::{AckTicket, AckWaiter, ProduceAck};
+pub use appender::{
+    Acks, AppendParams, AppendedBatch, Appender, DelayedProduce, RETRY_BATCH, TransactionVerifier,
+    TransactionalBatch,
+};
 pub use compaction::ReplicaCleaner;
 pub use errors::{AppendError, code_of};
 pub use follower_log::FollowerLog;
@@ -189,7 +194,6 @@ impl Partition {
     pub fn set_config(&self, config: Arc<TopicConfig>) {
         self.log.set_config(Arc::clone(&config));
         self.remote.configure(&config);
-        self.appender.configure(&config);
         self.replica.configure(config);
     }
 
@@ -236,14 +240,14 @@ impl Partition {
         }
 
         if led && !leads {
-            self.replica.progress.waiters.fail(ErrorCode::NOT_LEADER_OR_FOLLOWER);
+            self.replica.progress.fail_waiters(ErrorCode::NOT_LEADER_OR_FOLLOWER);
         } else if !self.replica.has_enough_in_sync() {
             // The ISR is too small for the waiting `acks=all` produces, whose records may or may not survive.
-            self.replica.progress.waiters.fail_committed(ErrorCode::NOT_ENOUGH_REPLICAS_AFTER_APPEND);
+            self.replica.progress.fail_committed(ErrorCode::NOT_ENOUGH_REPLICAS_AFTER_APPEND);
         }
         if was_in_sync && !self.replica.is_in_sync() {
             // This follower has left the ISR. Wake its waiting consumers, so that they return to the leader.
-            self.replica.progress.waiters.moved();
+            self.replica.progress.fetches.moved();
         }
     }
 
@@ -251,12 +255,12 @@ impl Partition {
     /// fetch's own number for this partition. If `follows`, the fetch is a follower's, and is also notified
     /// of appends.
     pub fn watch(&self, watch: &Arc<FetchWatch>, token: u32, follows: bool) {
-        self.replica.progress.waiters.watch(watch, token, follows);
+        self.replica.progress.fetches.watch(watch, token, follows);
     }
 
     /// Stops the notifications that [`Partition::watch`] has begun.
     pub fn unwatch(&self, watch: &Arc<FetchWatch>, token: u32) {
-        self.replica.progress.waiters.unwatch(watch, token);
+        self.replica.progress.fetches.unwatch(watch, token);
     }
 
     /// Closes a replica that has left this broker, and wakes its waiting producers and fetches.
@@ -265,7 +269,7 @@ impl Partition {
         // Give the replica no leader, and the highest possible state version, so that no late metadata update
         // can make the replica a leader or follower again.
         self.set_role(ReplicaRole { leader: BrokerId::NONE, version: i32::MAX, ..self.replica.role() });
-        self.replica.progress.waiters.fail(ErrorCode::NOT_LEADER_OR_FOLLOWER);
+        self.replica.progress.fail_waiters(ErrorCode::NOT_LEADER_OR_FOLLOWER);
     }
 
     /// Whether the replica has left this broker. The `ReplicaManager` may have a new replica of the same

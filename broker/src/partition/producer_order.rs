@@ -73,6 +73,7 @@ impl ProducerOrder {
     ///
     /// The limit grows with the broker's `replicas`, because one producer may need an entry for each replica,
     /// and would need them again on its next connection.
+    #[inline]
     pub fn is_full(&self, replicas: impl FnOnce() -> usize) -> bool {
         let entries = self.refused.lock().len();
         entries > ENTRIES_MAX && entries > ENTRIES_MAX + replicas()
@@ -145,6 +146,7 @@ impl PartitionOrder<'_> {
 
     /// Records that `batch` was appended, so that later batches no longer wait for a retry of this batch or
     /// of an earlier batch.
+    #[inline]
     pub(super) fn appended(self, batch: &BatchHeader) {
         if !batch.has_producer() {
             return;

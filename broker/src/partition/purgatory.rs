@@ -7,10 +7,11 @@ use std::sync::{Arc, Weak};
 use loggos_protocol::ids::Offset;
 use loggos_protocol::kafka::ErrorCode;
 use parking_lot::Mutex;
-use tokio::sync::{Notify, oneshot};
+use smallvec::SmallVec;
+use tokio::sync::Notify;
 
-/// The result of a delayed produce.
-pub type ProduceAck = Result<(), ErrorCode>;
+use super::ack_ticket::{AckWaiter, ProduceAck};
+use super::replication::CommitProgress;
 
 /// What a delayed produce waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,18 +21,84 @@ pub enum AckCondition {
     /// The flush of every in-sync replica (`acks=all`).
     Committed,
     /// An `acks=1` produce while no in-sync follower makes progress. The produce waits for the leader's own
-    /// flush, and then until its records are committed or a follower makes progress again.
+    /// flush, and then until its records are committed or a follower makes progress again. With
+    /// `loggos.expose=appended`, every `acks=1` produce has this condition, which then needs no flush.
     Released,
 }
 
 impl AckCondition {
-    const ALL: [Self; 3] = [Self::Flushed, Self::Committed, Self::Released];
+    pub(super) const ALL: [Self; 3] = [Self::Flushed, Self::Committed, Self::Released];
+
+    /// The offset below which the records meet this condition.
+    #[inline]
+    pub(super) const fn end_in(self, progress: &CommitProgress) -> Offset {
+        match self {
+            Self::Flushed => progress.flushed_end,
+            Self::Committed => progress.high_watermark,
+            Self::Released => progress.released_end,
+        }
+    }
 }
 
-/// A delayed produce, with the end offset of its records.
-struct WaitingProduce {
-    end: Offset,
-    sender: oneshot::Sender<ProduceAck>,
+/// Waiters that have their verdicts. Dropping them wakes their requests, so the holder of a lock drops them
+/// after that lock.
+pub(super) type DecidedWaiters = SmallVec<AckWaiter, 4>;
+
+/// The delayed produces of one partition: a queue for each [`AckCondition`], sorted by the end offsets of
+/// their records.
+#[derive(Default)]
+pub(super) struct DelayedProduces([VecDeque<(Offset, AckWaiter)>; AckCondition::ALL.len()]);
+
+impl DelayedProduces {
+    /// Adds a produce that waits until the records before `end` reach `goal`.
+    #[inline]
+    pub fn add(&mut self, goal: AckCondition, end: Offset, waiter: AckWaiter) {
+        let queue = &mut self.0[goal as usize];
+        if queue.len() == queue.capacity() {
+            // Drop abandoned waiters: a transaction coordinator retries a marker until the marker is
+            // replicated, and abandons its earlier attempts.
+            queue.retain(|(_, waiter)| !waiter.is_abandoned());
+            queue.reserve(queue.len());
+        }
+
+        if queue.back().is_none_or(|(last, _)| *last <= end) {
+            queue.push_back((end, waiter));
+        } else {
+            queue.insert(queue.partition_point(|(other, _)| *other <= end), (end, waiter));
+        }
+    }
+
+    /// Whether a produce waits for `goal`, and its records end at or before `reached`.
+    #[inline]
+    pub fn has_due(&self, goal: AckCondition, reached: Offset) -> bool {
+        self.0[goal as usize].front().is_some_and(|(end, _)| *end <= reached)
+    }
+
+    /// Gives `verdict` to the produces that [are due](Self::has_due), and moves them to `decided`.
+    #[inline]
+    pub fn complete(
+        &mut self,
+        goal: AckCondition,
+        reached: Offset,
+        verdict: ProduceAck,
+        decided: &mut DecidedWaiters,
+    ) {
+        while self.has_due(goal, reached)
+            && let Some((_, mut waiter)) = self.0[goal as usize].pop_front()
+        {
+            waiter.decide(verdict);
+            decided.push(waiter);
+        }
+    }
+
+    /// Fails the produces that wait for any of `goals`.
+    pub fn fail(&mut self, goals: &[AckCondition], code: ErrorCode) -> DecidedWaiters {
+        let mut decided = DecidedWaiters::new();
+        for goal in goals {
+            self.complete(*goal, Offset::new(i64::MAX), Err(code), &mut decided);
+        }
+        decided
+    }
 }
 
 /// Tells a waiting fetch which partitions advanced. The watch stays registered until dropped, so a fetch
@@ -75,13 +142,9 @@ impl FetchWatch {
     }
 }
 
-/// The delayed produces and fetches of one partition.
+/// The delayed fetches of one partition.
 #[derive(Default)]
-pub(super) struct Purgatory {
-    /// A queue of delayed produces for each [`AckCondition`], sorted by end offset.
-    producers: Mutex<[VecDeque<WaitingProduce>; AckCondition::ALL.len()]>,
-    fetches: Mutex<Vec<DelayedFetch>>,
-}
+pub(super) struct DelayedFetches(Mutex<Vec<DelayedFetch>>);
 
 /// A delayed fetch's registration with one partition.
 struct DelayedFetch {
@@ -91,26 +154,11 @@ struct DelayedFetch {
     follows: bool,
 }
 
-impl Purgatory {
-    /// Registers a produce that waits until the records before `end` reach `goal`. The caller must check the
-    /// goal again afterwards, since the goal may have been reached meanwhile.
-    pub fn wait(&self, goal: AckCondition, end: Offset) -> oneshot::Receiver<ProduceAck> {
-        let (sender, response) = oneshot::channel();
-        let producers = &mut self.producers.lock()[goal as usize];
-        if producers.len() == producers.capacity() {
-            // Drop abandoned waiters: a transaction coordinator retries a marker until the marker is
-            // replicated, and abandons its earlier attempts.
-            producers.retain(|producer| !producer.sender.is_closed());
-            producers.reserve(producers.len());
-        }
-        producers.insert(producers.partition_point(|other| other.end <= end), WaitingProduce { end, sender });
-        response
-    }
-
+impl DelayedFetches {
     /// Registers a waiting fetch. `token` is the number by which `watch` is told that this partition has
     /// advanced. `follows` is true for a follower's fetch.
     pub fn watch(&self, watch: &Arc<FetchWatch>, token: u32, follows: bool) {
-        let mut fetches = self.fetches.lock();
+        let mut fetches = self.0.lock();
         if fetches.len() == fetches.capacity() {
             // Remove the fetches that have ended only when the vector is full. Doing so on every call would
             // be quadratic in the number of consumers.
@@ -123,25 +171,7 @@ impl Purgatory {
 
     pub fn unwatch(&self, watch: &Arc<FetchWatch>, token: u32) {
         let watch = Arc::downgrade(watch);
-        self.fetches.lock().retain(|known| !(known.watch.ptr_eq(&watch) && known.token == token));
-    }
-
-    /// Completes the waiting produces whose condition is met. For each `AckCondition`, `end_of` gives the
-    /// offset up to which the condition holds, and `verdict` the result that those produces get.
-    pub fn reached(
-        &self,
-        end_of: impl Fn(AckCondition) -> Offset,
-        verdict: impl Fn(AckCondition) -> ProduceAck,
-    ) {
-        let mut producers = self.producers.lock();
-        for goal in AckCondition::ALL {
-            let reached = end_of(goal);
-            let queue = &mut producers[goal as usize];
-            while let Some(producer) = queue.pop_front_if(|producer| producer.end <= reached) {
-                // The produce may have timed out, and dropped its receiver.
-                let _ = producer.sender.send(verdict(goal));
-            }
-        }
+        self.0.lock().retain(|known| !(known.watch.ptr_eq(&watch) && known.token == token));
     }
 
     /// Notifies all fetches that the high watermark or the log start has advanced.
@@ -156,7 +186,7 @@ impl Purgatory {
 
     fn notify_fetches(&self, is_selected: impl Fn(&DelayedFetch) -> bool) {
         // This pass also removes the fetches that have ended.
-        self.fetches.lock().retain(|known| {
+        self.0.lock().retain(|known| {
             if !is_selected(known) {
                 return true;
             }
@@ -164,20 +194,5 @@ impl Purgatory {
             watch.advanced(known.token);
             true
         });
-    }
-
-    /// Fails the produces that wait for all in-sync replicas.
-    pub fn fail_committed(&self, code: ErrorCode) {
-        for producer in self.producers.lock()[AckCondition::Committed as usize].drain(..) {
-            let _ = producer.sender.send(Err(code));
-        }
-    }
-
-    /// Fails all produces, and wakes all fetches.
-    pub fn fail(&self, code: ErrorCode) {
-        for producer in self.producers.lock().iter_mut().flat_map(|queue| queue.drain(..)) {
-            let _ = producer.sender.send(Err(code));
-        }
-        self.moved();
     }
 }

@@ -7,7 +7,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use loggos_protocol::batch::{self, Batch, Limits};
+use loggos_protocol::batch::{self, Batch};
 use loggos_protocol::ids::{BrokerId, Offset};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::fetch_response::PartitionData;
@@ -104,7 +104,7 @@ impl Partition {
             let mut is_lost = true;
             for &source in &sources {
                 let supplied = fetch(source, missing.start);
-                let batches = batch::validate(supplied.records.clone(), &Limits::replicated());
+                let batches = batch::validate_replicated(&supplied.records);
                 let is_complete = supplied.is_complete() && batches.is_ok();
                 // A lagging replica may have diverged, so accept only batches that this log is known to have
                 // had.

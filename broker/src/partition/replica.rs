@@ -8,11 +8,12 @@ use loggos_protocol::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_registry::clock;
 use loggos_registry::lease::Moment;
-use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard};
-use tokio::sync::oneshot;
+use parking_lot::{MappedMutexGuard, Mutex, MutexGuard, RwLock, RwLockReadGuard};
 
+use super::ack_ticket::{AckTicket, AckWaiter, ProduceAck};
+use super::append_policy::AppendPolicy;
 use super::fencing::LeaderFencing;
-use super::purgatory::{AckCondition, ProduceAck, Purgatory};
+use super::purgatory::{AckCondition, DecidedWaiters, DelayedFetches, DelayedProduces};
 use super::replication::{self, CommitPolicy, ReplicaRole, ReplicationState};
 use crate::log::{Log, LogError, LogId, LogListener, TopicConfig};
 
@@ -31,7 +32,7 @@ pub struct LocalReplica {
 
 /// A replica's replication state and waiting requests, shared with the log's thread, which reports flushes.
 pub(super) struct SharedReplicaState {
-    replication: Mutex<ReplicationState>,
+    pub state: Mutex<ReplicaState>,
     pub fencing: Arc<LeaderFencing>,
     /// This broker's epoch when the replica's role was last set from the cluster metadata. The lease vouches
     /// for the role only if this is the current broker epoch.
@@ -41,8 +42,15 @@ pub(super) struct SharedReplicaState {
     pub needs_lease: AtomicBool,
     /// A copy of the replication state's high watermark, for lock-free reads.
     high_watermark: AtomicI64,
-    flushed: AtomicI64,
-    pub waiters: Purgatory,
+    pub fetches: DelayedFetches,
+}
+
+/// What an append reads and changes, under one lock. A produce enters the purgatory in the same step in which
+/// the progress is compared with its goal, so no flush or fetch can pass the produce unnoticed.
+pub(super) struct ReplicaState {
+    pub replication: ReplicationState,
+    pub append_policy: AppendPolicy,
+    produces: DelayedProduces,
 }
 
 impl SharedReplicaState {
@@ -50,42 +58,75 @@ impl SharedReplicaState {
         self.role_epoch.fetch_max(epoch.raw(), Ordering::AcqRel);
     }
 
+    #[inline]
     pub fn has_lease(&self, now: Moment) -> bool {
         self.fencing.covers(BrokerEpoch::new(self.role_epoch.load(Ordering::Acquire)), now)
     }
 
     /// Runs `change` on the replication state, and wakes the produces and fetches that can now complete.
+    #[inline]
     pub fn change<T>(&self, change: impl FnOnce(&mut ReplicationState) -> T) -> T {
-        let (result, reached, moved) = {
-            let mut replication = self.replication.lock();
-            let result = change(&mut replication);
-            // Acknowledge the delayed `acks=1` produces that no longer have to wait, unless the broker is
-            // stopping. A stopping broker waits until its acknowledged records are replicated, and so must
-            // not add unreplicated ones.
-            if !self.fencing.is_stopping() {
-                replication.release_delayed();
-            }
-
-            let reached = replication.progress();
-            let before = self.high_watermark.swap(reached.high_watermark.raw(), Ordering::AcqRel);
-            assert!(before <= reached.high_watermark.raw(), "the high watermark fell without a truncation");
-            (result, reached, before != reached.high_watermark.raw())
-        };
-
-        self.waiters.reached(|goal| self.end_of(goal, reached), |goal| self.verdict(goal, reached));
-        if moved {
-            self.waiters.moved();
-        }
+        let mut state = self.state.lock();
+        let result = change(&mut state.replication);
+        self.publish(state);
         result
     }
 
-    /// The offset below which all records have reached `goal`.
-    fn end_of(&self, goal: AckCondition, reached: replication::CommitProgress) -> Offset {
-        match goal {
-            AckCondition::Flushed => Offset::new(self.flushed.load(Ordering::Acquire)),
-            AckCondition::Committed => reached.high_watermark,
-            AckCondition::Released => reached.released_end,
+    /// Like [`Self::change`], and then makes `waiter` wait until the records before `end` reach the condition
+    /// that `change` returns, which may be so already. Call [`LocalReplica::flush_for_waiter`] afterwards.
+    #[inline]
+    pub fn change_and_wait(
+        &self,
+        end: Offset,
+        waiter: AckWaiter,
+        change: impl FnOnce(&mut ReplicationState) -> AckCondition,
+    ) {
+        let mut state = self.state.lock();
+        let goal = change(&mut state.replication);
+        state.produces.add(goal, end, waiter);
+        self.publish(state);
+    }
+
+    /// Publishes the high watermark after a change of `state`, and completes the requests that waited for it.
+    fn publish(&self, mut state: MutexGuard<'_, ReplicaState>) {
+        let ReplicaState { replication, produces, .. } = &mut *state;
+        // Acknowledge the delayed `acks=1` produces that no longer have to wait, unless the broker is
+        // stopping. A stopping broker waits until its acknowledged records are replicated, and so must not
+        // add unreplicated ones.
+        if !self.fencing.is_stopping() {
+            replication.release_delayed();
         }
+
+        let reached = replication.progress();
+        let before = Offset::new(self.high_watermark.load(Ordering::Relaxed));
+        assert!(before <= reached.high_watermark, "the high watermark fell without a truncation");
+        self.high_watermark.store(reached.high_watermark.raw(), Ordering::Release);
+
+        let is_due = |goal: AckCondition| produces.has_due(goal, goal.end_in(&reached));
+        if is_due(AckCondition::Flushed) || is_due(AckCondition::Committed) || is_due(AckCondition::Released)
+        {
+            self.acknowledge(state, reached);
+        } else {
+            drop(state);
+        }
+
+        if before < reached.high_watermark {
+            self.fetches.moved();
+        }
+    }
+
+    /// Completes the produces whose records have reached their goals.
+    fn acknowledge(&self, mut state: MutexGuard<'_, ReplicaState>, reached: replication::CommitProgress) {
+        let mut decided = DecidedWaiters::new();
+        for goal in AckCondition::ALL {
+            let end = goal.end_in(&reached);
+            if state.produces.has_due(goal, end) {
+                state.produces.complete(goal, end, self.verdict(goal, reached), &mut decided);
+            }
+        }
+
+        drop(state);
+        drop(decided);
     }
 
     /// The response to a produce whose records have reached `goal`.
@@ -103,30 +144,27 @@ impl SharedReplicaState {
         }
     }
 
-    /// Puts a produce into the purgatory until the records before `end` reach `goal`. Returns `None` if they
-    /// can be acknowledged already. Call this inside [`SharedReplicaState::change`], which supplies
-    /// `replication`, and afterwards completes the produce if its goal was reached meanwhile. Then call
-    /// [`LocalReplica::flush_for_waiter`].
-    pub fn add_waiter(
-        &self,
-        replication: &ReplicationState,
-        goal: AckCondition,
-        end: Offset,
-    ) -> Option<oneshot::Receiver<ProduceAck>> {
-        let reached = replication.progress();
-        let is_reached = self.end_of(goal, reached) >= end && self.verdict(goal, reached).is_ok();
-        (!is_reached).then(|| self.waiters.wait(goal, end))
+    /// Fails the produces that wait for all in-sync replicas.
+    pub fn fail_committed(&self, code: ErrorCode) {
+        let decided = self.state.lock().produces.fail(&[AckCondition::Committed], code);
+        drop(decided);
+    }
+
+    /// Fails all produces, and wakes all fetches.
+    pub fn fail_waiters(&self, code: ErrorCode) {
+        let decided = self.state.lock().produces.fail(&AckCondition::ALL, code);
+        drop(decided);
+        self.fetches.moved();
     }
 }
 
 impl LogListener for SharedReplicaState {
     fn flushed(&self, end: Offset) {
-        self.flushed.fetch_max(end.raw(), Ordering::AcqRel);
         self.change(|replication| replication.flushed(end));
     }
 
     fn failed(&self, _error: &LogError) {
-        self.waiters.fail(ErrorCode::KAFKA_STORAGE_ERROR);
+        self.fail_waiters(ErrorCode::KAFKA_STORAGE_ERROR);
     }
 }
 
@@ -140,14 +178,14 @@ impl LocalReplica {
         let mut replication = ReplicationState::new(me, log.flushed_end(), log.log_end());
         replication.restore_acknowledged_alone(log.acks_one_end());
 
+        let append_policy = AppendPolicy::new(log.id().topic.as_str(), &config);
         let progress = Arc::new(SharedReplicaState {
-            replication: Mutex::new(replication),
+            state: Mutex::new(ReplicaState { replication, append_policy, produces: Default::default() }),
             fencing,
             role_epoch: AtomicI64::new(0),
             needs_lease: AtomicBool::new(false),
             high_watermark: AtomicI64::new(0),
-            flushed: AtomicI64::new(log.flushed_end().raw()),
-            waiters: Purgatory::default(),
+            fetches: DelayedFetches::default(),
         });
         log.listen(Arc::clone(&progress) as Arc<dyn LogListener>);
         Self { log, turn: RwLock::new(()), progress, config: RwLock::new(config) }
@@ -159,6 +197,7 @@ impl LocalReplica {
             min_in_sync: config.min_insync_replicas,
         };
         self.progress.needs_lease.store(config.unclean_leader_election_enable, Ordering::Relaxed);
+        self.progress.state.lock().append_policy = AppendPolicy::new(self.log.id().topic.as_str(), &config);
         *self.config.write() = config;
         self.progress.change(|replication| replication.set_policy(policy));
     }
@@ -166,20 +205,31 @@ impl LocalReplica {
     /// Takes the `turn` lock in shared mode, which blocks role changes and truncations. A wait for the lock
     /// is treated like a wait for the disk, so that a hung disk doesn't block the calling network thread's
     /// other work.
+    #[inline]
     pub(super) fn shared_turn(&self) -> RwLockReadGuard<'_, ()> {
         self.log.lock_isolated(|| self.turn.try_read(), || self.turn.read())
     }
 
     /// Rejects a request if the replica's disk hangs. The request would otherwise block its connection's
     /// requests for other disks.
+    #[inline]
     pub(crate) fn check_responsive(&self) -> Result<(), ErrorCode> {
         if self.log.isolation().is_hung() { Err(ErrorCode::KAFKA_STORAGE_ERROR) } else { Ok(()) }
     }
 
     /// Locks the replication state. A change that can advance the high watermark must use
     /// [`SharedReplicaState::change`] instead.
-    pub(super) fn replication(&self) -> MutexGuard<'_, ReplicationState> {
-        self.progress.replication.lock()
+    #[inline]
+    pub(super) fn replication(&self) -> MappedMutexGuard<'_, ReplicationState> {
+        MutexGuard::map(self.progress.state.lock(), |state| &mut state.replication)
+    }
+
+    /// What the topic requires of a produced batch, and whether this replica is an in-sync follower, which
+    /// may just have been elected.
+    #[inline]
+    pub(crate) fn append_policy(&self) -> (AppendPolicy, bool) {
+        let ReplicaState { replication, append_policy, .. } = &*self.progress.state.lock();
+        (*append_policy, !replication.leads() && replication.is_in_sync())
     }
 
     pub fn config(&self) -> Arc<TopicConfig> {
@@ -238,36 +288,27 @@ impl LocalReplica {
         self.log.producer_store().last_stable_offset(self.high_watermark())
     }
 
-    /// Returns a receiver that completes when the records before `end` reach `goal`, or `None` if they
-    /// already have. A flush that the topic's config would postpone starts now.
-    ///
-    /// A caller that acknowledges an append holds the `turn` lock from the append until this call returns. So
-    /// `end` still refers to the appended records, and a later truncation or loss of the leadership finds and
-    /// fails the waiter.
-    pub(super) fn wait(&self, goal: AckCondition, end: Offset) -> Option<oneshot::Receiver<ProduceAck>> {
-        debug_assert!(
-            goal == AckCondition::Flushed || self.turn.is_locked(),
-            "a truncation can miss this waiter"
-        );
-
-        let response =
-            self.progress.change(|replication| self.progress.add_waiter(replication, goal, end))?;
-        self.flush_for_waiter();
-        Some(response)
-    }
-
     /// Starts a flush for the waiting produces, even if the topic's config would postpone it. If the log has
     /// failed, so that no flush will come, fails those produces.
+    #[inline]
     pub(super) fn flush_for_waiter(&self) {
         self.log.flush_for_waiter();
-        if self.log.failure().is_some() {
-            self.progress.waiters.fail(ErrorCode::KAFKA_STORAGE_ERROR);
+        if self.log.has_failed() {
+            self.progress.fail_waiters(ErrorCode::KAFKA_STORAGE_ERROR);
         }
     }
 
-    /// Completes when the current log end is flushed, or never will be.
-    pub fn flushed(&self) -> Option<oneshot::Receiver<ProduceAck>> {
-        self.wait(AckCondition::Flushed, self.log.log_end())
+    /// Completes when the current log end is flushed, or never will be; `None` if it is flushed already. A
+    /// flush that the topic's config would postpone starts now.
+    pub fn flushed(&self) -> Option<AckTicket> {
+        let ticket = AckTicket::new(1);
+        self.progress.change_and_wait(self.log.log_end(), ticket.waiter(0), |_| AckCondition::Flushed);
+        if ticket.verdict(0) == Some(Ok(())) {
+            return None;
+        }
+
+        self.flush_for_waiter();
+        Some(ticket)
     }
 
     /// Whether any record from `offset` on may have been acknowledged to a producer.
@@ -339,10 +380,9 @@ impl LocalReplica {
         debug_assert!(self.turn.is_locked_exclusive(), "a truncation can race with appends and role changes");
 
         let end = self.log.log_end();
-        self.progress.flushed.store(self.log.flushed_end().raw(), Ordering::Release);
         // Fail all waiters: a replica fetcher may be waiting for the flush of the truncated records, which
         // will never come.
-        self.progress.waiters.fail(ErrorCode::NOT_LEADER_OR_FOLLOWER);
+        self.progress.fail_waiters(ErrorCode::NOT_LEADER_OR_FOLLOWER);
 
         let mut replication = self.replication();
         replication.truncated(end);

@@ -71,7 +71,7 @@ impl PartitionRetention {
     pub fn delete_records(&self, offset: Offset) -> Result<Offset, ErrorCode> {
         let offset = self.deletion_point(offset)?;
         let start = self.log.retention().delete_records_before(offset).map_err(|error| code_of(&error))?;
-        self.replica.progress.waiters.moved();
+        self.replica.progress.fetches.moved();
         Ok(start)
     }
 
@@ -113,7 +113,7 @@ impl PartitionRetention {
         let newest = self.log.retention().newest_before(end);
 
         self.log.retention().delete_records_before(end)?;
-        self.replica.progress.waiters.moved();
+        self.replica.progress.fetches.moved();
         self.log_deletion(first..end, size.saturating_sub(self.log.size()), newest, now);
         Ok(())
     }

@@ -56,6 +56,7 @@ impl std::ops::AddAssign for TrafficDelta {
 }
 
 impl TrafficCounters {
+    #[inline]
     pub fn produced(&self, records: i32, bytes: usize) {
         self.records_in.fetch_add(records.unsigned_abs().into(), Relaxed);
         self.bytes_in.fetch_add(bytes as u64, Relaxed);

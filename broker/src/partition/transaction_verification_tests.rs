@@ -16,7 +16,9 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::fencing::LeaderFencing;
 use super::replication::ReplicaRole;
-use super::{Acks, FetchOrigin, Partition, ProducerOrder, RETRY_BATCH, ReadRequest, TransactionalBatch};
+use super::{
+    AckTicket, Acks, FetchOrigin, Partition, ProducerOrder, RETRY_BATCH, ReadRequest, TransactionalBatch,
+};
 use crate::config::{BrokerConfig, TopicConfig};
 use crate::log::{LogDir, LogDirOptions, MarkerSource};
 
@@ -95,8 +97,8 @@ impl Leader {
             order: Arc::clone(&self.order),
             target: Target { topic: Topic::Id(self.partition.topic_id()), partition: self.partition.id() },
         };
-        let ticket = self.partition.appender.append_transactional(batch);
-        ticket.map(|ticket| ticket.unwrap().map(|ticket| ticket.appended.base_offset.raw()))
+        let appended = self.partition.appender.append_transactional(batch, AckTicket::new(1).waiter(0));
+        appended.map(|appended| appended.unwrap().map(|appended| appended.offsets.base_offset.raw()))
     }
 
     /// Aborts the transaction of producer 1.

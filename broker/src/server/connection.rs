@@ -3,12 +3,12 @@
 
 use std::net::SocketAddr;
 use std::os::fd::AsFd;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::StreamExt;
 use futures::future::OptionFuture;
-use futures::stream::FuturesUnordered;
+use loggos_sync::when_woken;
 use loggos_trust::Mode;
 use loggos_trust::stream::{Stream, starts_with_tls};
 use tokio::net::TcpStream;
@@ -69,18 +69,15 @@ impl ListenerContext {
         };
         let mut gate = ConnectionAuthenticator::new(client, slot, certificate);
 
-        // `supervise` waits for a reason to close the connection, such as a revoked credential. Wrap it in
-        // `FuturesUnordered`, which polls it only when its own waker fires, and not whenever a request wakes
-        // this task.
-        let mut supervisor = FuturesUnordered::from_iter([self.supervise(
+        let supervisor = pin!(self.supervise(
             gate.grants(),
             gate.excess().cloned(),
             self.authenticator.admission(stream),
             stream.is_tls(),
-        )]);
+        ));
         let end = tokio::select! {
             biased;
-            end = supervisor.next() => end,
+            end = when_woken(supervisor) => Some(end),
             served = pipeline::run(stream, &mut gate, context, connection) => served.err(),
         };
 

@@ -70,6 +70,7 @@ impl<T> InFlightRequests<T> {
         })
     }
 
+    #[inline]
     pub(super) fn push(&self, request: T, slot: InFlightSlot) {
         self.0.lock().queue.push_back((request, slot));
     }
@@ -90,6 +91,7 @@ impl<T> InFlightRequests<T> {
         })
     }
 
+    #[inline]
     pub(super) fn release(&self, slot: InFlightSlot) {
         let mut state = self.0.lock();
         state.requests -= 1;

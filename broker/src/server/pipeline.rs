@@ -3,7 +3,9 @@
 //! from a client that doesn't read its responses.
 
 use std::convert::Infallible;
+use std::future::poll_fn;
 use std::io;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -12,6 +14,7 @@ use loggos_budget::{Budget, FrameReader, Lane, Permit, SMALL_BYTES};
 use loggos_protocol::error::WireError;
 use loggos_protocol::frame::{FrameDecoder, PREFIX_LEN};
 use loggos_protocol::kafka::{ApiKey, Request, StrBytes, decode_request, older, refuse};
+use loggos_sync::when_woken;
 use loggos_trust::stream::Stream;
 use tokio::io::Interest;
 use tokio::net::TcpStream;
@@ -25,6 +28,7 @@ use super::{diagnosis, request_metrics};
 use crate::api::{
     self, ApiConnection, BrokerContext, HandlerResult, MemoryLease, RequestSource, ResponseAction,
 };
+use crate::lazy_timer::LazyTimer;
 use crate::rejection_log::{ClientRejection, RejectionKind};
 
 /// How long the broker waits for a rejected client to close first. kafka-python drops a response that arrives
@@ -32,6 +36,8 @@ use crate::rejection_log::{ClientRejection, RejectionKind};
 const LINGER: Duration = Duration::from_millis(500);
 /// How long a client has to read its last responses.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// A longer `connections.max.idle.ms` counts as this long, which any clock can add.
+const IDLE_MAX: Duration = Duration::from_secs(30 * 365 * 24 * 60 * 60);
 /// A request of at least this size keeps its reservation in the memory budget, as a [`MemoryLease`], until
 /// its response is ready. A smaller request gives up its reservation as soon as it has begun.
 const HELD_BYTES: usize = 16 << 10;
@@ -69,14 +75,15 @@ pub(super) async fn run(
     let window = &InFlightRequests::new();
     let reader = ConnectionReader { gate, context, connection, window, requests_in_turn: 0 };
     let idle = context.table.configs().connections_max_idle;
-    let mut writing = std::pin::pin!(write(ResponseSender { stream, timeout: idle }, window));
+    let reading = pin!(reader.read(stream, idle));
+    let mut writing = pin!(write(ResponseSender { stream, timeout: idle }, window));
 
     // Run the reader and the writer together. When the reader ends, the writer still sends the remaining
     // responses. When a send fails, both end.
     tokio::select! {
         // The reader must be polled first, because `InFlightRequests` doesn't wake the writer.
         biased;
-        reason = reader.read(stream, idle) => {
+        reason = when_woken(reading) => {
             connection.hang_up();
             window.close();
             let written = writing.await;
@@ -117,8 +124,7 @@ impl ConnectionReader<'_, '_> {
         let limit = self.context.table.configs().socket_request_max_bytes;
         let mut received = FrameReader::new(Budget::of_process(), idle).with_quick_acks();
         let mut is_new = true;
-        // One timer serves all requests, because setting one takes a lock that all threads share.
-        let mut timer = std::pin::pin!(sleep(idle));
+        let mut timer = LazyTimer::default();
 
         loop {
             if is_new && received.bytes().len() >= PREFIX_LEN {
@@ -146,19 +152,14 @@ impl ConnectionReader<'_, '_> {
                 return Ok(());
             }
 
-            let waiting_since = Instant::now();
-            loop {
-                tokio::select! {
-                    biased;
-                    is_open = received.fill(stream) => if is_open? { break } else { return Ok(()) },
-                    () = &mut timer => {}
-                }
-
-                let left = idle.checked_sub(waiting_since.elapsed());
-                if left.is_none() && self.window.is_idle() {
+            let deadline = tokio::time::Instant::now() + idle.min(IDLE_MAX);
+            tokio::select! {
+                biased;
+                is_open = received.fill(stream) => if !is_open? { return Ok(()) },
+                // A connection that waits for a response isn't idle, and gets another period.
+                () = poll_fn(|task| timer.poll_until(deadline, task)) => if self.window.is_idle() {
                     return Err(ConnectionEnd::Quiet("idle for too long".to_owned()));
-                }
-                timer.set(sleep(left.unwrap_or(idle)));
+                },
             }
         }
     }
@@ -300,7 +301,7 @@ impl ConnectionReader<'_, '_> {
             return stays_open;
         };
 
-        let progress = HandlerResult::Complete(ResponseAction::Frame(bytes));
+        let progress = HandlerResult::Complete(ResponseAction::Frame(bytes.into()));
         self.window.push(InFlight { progress, stats: None }, slot);
         stays_open
     }

@@ -4,7 +4,7 @@
 use std::io;
 use std::task::Poll;
 
-use bytes::Bytes;
+use bytes::BytesMut;
 use futures::future::BoxFuture;
 use loggos_protocol::kafka::fetch_response::Part;
 
@@ -34,9 +34,10 @@ impl<'a> ResponseBuffer<'a> {
     }
 
     /// Adds a response, and returns its size.
-    pub(super) fn push_frame(&mut self, frame: Bytes) -> usize {
+    #[inline]
+    pub(super) fn push_frame(&mut self, frame: BytesMut) -> usize {
         if !self.parts.is_empty() || frame.len() > KEPT_BYTES {
-            return self.push_parts(vec![Part::Bytes(frame)]);
+            return self.push_parts(vec![Part::Bytes(frame.freeze())]);
         }
 
         self.frames.extend_from_slice(&frame);
@@ -92,6 +93,7 @@ impl<'a> ResponseBuffer<'a> {
     }
 
     /// Sends the buffered responses as far as that needs no waiting. Returns whether everything was sent.
+    #[inline]
     fn try_flush(&mut self) -> io::Result<bool> {
         if !self.parts.is_empty() {
             return Ok(false);
@@ -116,6 +118,7 @@ impl<'a> ResponseBuffer<'a> {
         })
     }
 
+    #[inline]
     fn clear(&mut self) {
         self.bytes = 0;
         self.frames.clear();

@@ -88,6 +88,7 @@ impl ResponseSender<'_> {
 
     /// Sends as much as a plaintext socket accepts without waiting, and returns that length. Sends nothing
     /// with TLS.
+    #[inline]
     pub(super) fn try_send(self, bytes: &[u8]) -> io::Result<usize> {
         if self.stream.is_tls() {
             return Ok(0);

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use loggos_protocol::ids::{GroupId, Offset, TopicName};
+use loggos_protocol::ids::{GroupId, Offset};
 use loggos_registry::Registry;
 use tokio::time::{Instant, timeout_at};
 
@@ -75,7 +75,7 @@ pub fn held_partitions(
     local: &PartitionsByTopic,
 ) -> PartitionsByTopic {
     let topics = config.loggos_share_retention_hold_topics.iter();
-    let ids = topics.filter_map(|name| table.topic_id(&TopicName::new(name.as_str())));
+    let ids = topics.filter_map(|name| table.find_topic(name)).map(|(_, id)| id);
     ids.filter_map(|id| Some((id, local.get(&id)?.clone()))).collect()
 }
 

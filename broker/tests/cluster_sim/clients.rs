@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use loggos_broker::log::{AbortedTransaction, MarkerSource};
-use loggos_broker::partition::{Acks, DelayedProduce, FetchOrigin, Partition, ProducerOrder, ReadRequest};
+use loggos_broker::partition::{
+    AckTicket, Acks, AppendParams, DelayedProduce, FetchOrigin, Partition, ProducerOrder, ReadRequest,
+};
 use loggos_protocol::batch::{
     Batch, BatchBuilder, BatchOptions, BatchProducer, Marker, Record, RecordView, records, split,
 };
@@ -22,7 +24,6 @@ use loggos_protocol::registry::transaction::{
 use loggos_registry::clock;
 use loggos_tier::snapshot::Nodes;
 use rand::RngExt;
-use tokio::sync::oneshot::error::TryRecvError;
 
 use crate::faults::Scenario;
 use crate::oracle::History;
@@ -90,10 +91,15 @@ fn append(
     let target = Target { topic: Topic::Id(partition.topic_id()), partition: partition.id() };
     let order = connection.of(&target);
     let header = batch.header;
-    partition.appender.append_in_order(order, batch, acks, clock::now()).map_err(|error| {
-        order.refused(&header, error.code(), partition.replica.leader().1);
-        error.code()
-    })
+    let ticket = AckTicket::new(1);
+    let params = AppendParams::new(acks, clock::now());
+    match partition.appender.append_in_order(order, batch, &params, ticket.waiter(0)) {
+        Ok(appended) => Ok(DelayedProduce { appended: appended.offsets, ticket }),
+        Err(error) => {
+            order.refused(&header, error.code(), partition.replica.leader().1);
+            Err(error.code())
+        }
+    }
 }
 
 /// A batch or a marker, until it is acknowledged.
@@ -406,9 +412,9 @@ impl World {
                 else {
                     continue;
                 };
-                match attempt.ticket.response.as_mut().map_or(Ok(Ok(())), |response| response.try_recv()) {
-                    Err(TryRecvError::Empty) => {}
-                    Ok(Ok(())) => {
+                match attempt.ticket.ticket.verdict(0) {
+                    None => {}
+                    Some(Ok(())) => {
                         let attempt = request.attempt.take().unwrap();
                         request.is_done = true;
                         if request.acks == Acks::None {
@@ -417,7 +423,7 @@ impl World {
                             self.acknowledged(producer.partition, request, &attempt);
                         }
                     }
-                    _ => has_failed = true,
+                    Some(Err(_)) => has_failed = true,
                 }
             }
             if has_failed {

@@ -65,11 +65,13 @@ impl Lease {
     }
 
     /// The first moment at which the lease no longer holds.
+    #[inline]
     pub fn expiry(&self) -> Moment {
         Moment(self.until.load(Ordering::Acquire))
     }
 
     /// Whether the session is certain to be alive at `now`.
+    #[inline]
     pub fn holds(&self, now: Moment) -> bool {
         now < self.expiry()
     }

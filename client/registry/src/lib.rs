@@ -53,8 +53,8 @@ pub use consumers::Membership;
 pub use controller::Fence;
 pub use ensemble::{Ensemble, EnsembleServer};
 pub use groups::{
-    Claim, CommitPart, GroupChange, GroupFence, GroupNodes, GroupSession, GroupStore, Place, RoundFailure,
-    SeenGroup, SessionCall, StoredOffsets,
+    Claim, CommitRound, GroupChange, GroupFence, GroupNodes, GroupSession, GroupStore, OffsetWrite, Place,
+    RoundFailure, SeenGroup, SessionCall, StoredOffsets,
 };
 pub use session::{
     Done, Op, RegistrySecurity, Session, SessionOptions, TreeWatch, Znode, send_four_letter_word,

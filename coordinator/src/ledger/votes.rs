@@ -151,9 +151,8 @@ impl VoteJournal {
         // The commit index (the `HINT` entry) goes only into the write's last append. Recovery treats a vote
         // up to that index as the chosen value, so any record that corrects such a vote must be written by
         // then.
-        let mut hint = vec![HINT];
-        hint.extend_from_slice(&chosen_upto.raw().to_be_bytes());
-        piece.entries.insert(0, Entry { head: hint.into(), body: Bytes::new() });
+        let hint = [&[HINT][..], &chosen_upto.raw().to_be_bytes()].concat();
+        piece.entries.insert(0, Entry { head: hint, body: Bytes::new() });
         piece.highest = piece.highest.max(chosen_upto);
         self.append_piece(piece, true, &done);
     }

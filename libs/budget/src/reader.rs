@@ -1,9 +1,10 @@
-//! Reads frames: one read for a small request, no copy of a large one, and no memory while idle.
+//! Reads frames: one read for a small request, no copy of a large one, and little memory while idle.
 //!
 //! A frame is read in two steps: its head, which tells what it is, and with a permit the rest. The sender
 //! returns the permit if it falls behind, unless half of the budget holds such partial frames already.
 
 use std::cell::RefCell;
+use std::future::poll_fn;
 use std::io::{self, Read};
 use std::os::fd::AsFd;
 use std::time::Duration;
@@ -21,6 +22,8 @@ use crate::{Budget, Lane, Permit};
 pub const SMALL_BYTES: usize = 2 << 10;
 /// The size of a frame's first read, unless the budget is full.
 const FIRST_READ_BYTES: usize = 32 << 10;
+/// A buffer up to this size serves the next frame too, once its last frame has been dropped.
+const KEPT_BYTES: usize = 512;
 /// A frame that lacks more than this gets pooled memory of its own.
 const LARGE_BYTES: usize = 64 << 10;
 /// The most that a frame lacks while Nagle's algorithm holds its rest back: a TCP segment of up to 64 KiB,
@@ -72,6 +75,8 @@ impl AsRef<[u8]> for PooledFrame {
 pub struct FrameReader {
     budget: &'static Budget,
     bytes: BytesMut,
+    /// Whether the memory of `bytes`, with the frames that were taken from it, is larger than `KEPT_BYTES`.
+    is_grown: bool,
     /// The next frame without its prefix, if it is large. `bytes` is empty then.
     large: Option<PooledFrame>,
     /// How long a frame may pause while nobody waits for the budget.
@@ -86,6 +91,7 @@ impl FrameReader {
         Self {
             budget,
             bytes: BytesMut::new(),
+            is_grown: false,
             large: None,
             idle_timeout,
             acknowledges: false,
@@ -127,7 +133,7 @@ impl FrameReader {
             if !self.bytes.is_empty() {
                 self.acknowledge(stream);
             }
-            stream.readable().await?;
+            poll_fn(|task| stream.poll_readable(task)).await?;
         }
     }
 
@@ -245,11 +251,14 @@ impl FrameReader {
             return Bytes::from_owner(large);
         }
 
+        self.is_grown |= self.bytes.capacity() > KEPT_BYTES;
         self.bytes.advance(PREFIX_LEN);
         let frame = self.bytes.split_to(len).freeze();
         // The next head must not keep this frame's memory while it waits for a permit.
-        if self.bytes.is_empty() || (len > self.bytes.len() && self.budget.is_full()) {
+        let is_rest_small = self.bytes.is_empty() || (len > self.bytes.len() && self.budget.is_full());
+        if self.is_grown && is_rest_small {
             self.bytes = BytesMut::from(&self.bytes[..]);
+            self.is_grown = false;
         }
         frame
     }

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use loggos_sync::Mutex;
-use smallvec::SmallVec;
 
 /// Chunks are small, so that many files can share a pool, and a busy file takes several.
 const CHUNK_BYTES: usize = 8 << 10;
@@ -35,12 +34,8 @@ impl ChunkPool {
     }
 
     /// Enough empty chunks for `bytes`; `None` if the pool has too few left.
-    pub(crate) fn take(self: &Arc<Self>, bytes: usize) -> Option<SmallVec<Chunk, 4>> {
+    pub(crate) fn take(self: &Arc<Self>, bytes: usize) -> Option<Vec<Chunk>> {
         let count = bytes.div_ceil(CHUNK_BYTES);
-        if count == 0 {
-            return Some(SmallVec::new());
-        }
-
         let mut state = self.state.lock();
         if state.in_use + count > self.chunks_max {
             return None;
@@ -72,6 +67,7 @@ impl Chunk {
     }
 
     /// Copies as much of `bytes` as fits, and returns the rest.
+    #[inline]
     pub(crate) fn fill<'a>(&mut self, bytes: &'a [u8]) -> &'a [u8] {
         let (fitting, rest) = bytes.split_at(bytes.len().min(self.room()));
         self.bytes.extend_from_slice(fitting);
@@ -80,6 +76,7 @@ impl Chunk {
 }
 
 impl AsRef<[u8]> for Chunk {
+    #[inline]
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }

@@ -47,15 +47,19 @@ struct Queue {
 
 impl Queue {
     /// The parts from the index `first` on, and then the open chunk, each with its position.
-    fn parts_from(&self, first: usize) -> impl DoubleEndedIterator<Item = (u64, &[u8])> {
+    fn parts_from(&self, first: usize) -> impl Iterator<Item = (u64, &[u8])> {
         let open_chunk = self.open_chunk.iter().map(|(at, chunk)| (*at, chunk.as_ref()));
         self.parts[first..].iter().map(|(at, part)| (*at, &part[..])).chain(open_chunk)
     }
 
+    #[inline]
     fn range(&self) -> Option<Range<u64>> {
-        let (start, _) = self.parts_from(0).next()?;
-        let (at, last) = self.parts_from(0).next_back()?;
-        Some(start..at + last.len() as u64)
+        let (last_at, last_len) = match &self.open_chunk {
+            Some((at, chunk)) => (*at, chunk.as_ref().len()),
+            None => self.parts.last().map(|(at, part)| (*at, part.len()))?,
+        };
+        let start = self.parts.first().map_or(last_at, |(at, _)| *at);
+        Some(start..last_at + last_len as u64)
     }
 
     /// The queued bytes within `range`.
@@ -74,18 +78,25 @@ impl Queue {
         }
     }
 
-    /// Copies `bytes` to `position`, the end of the queue. `spare` has enough chunks for them.
-    fn buffer(&mut self, mut bytes: &[u8], mut position: u64, spare: &mut impl Iterator<Item = Chunk>) {
-        while !bytes.is_empty() {
-            if self.open_chunk.as_ref().is_some_and(|(_, chunk)| chunk.room() == 0) {
-                self.close_chunk();
-            }
+    /// Copies `parts` to `position`, the end of the queue: into the rest of the open chunk, and then into
+    /// chunks of `pool`. Returns false, and changes nothing, if the pool has too few left.
+    fn buffer_in_new_chunks(&mut self, parts: &[&[u8]], mut position: u64, pool: &Arc<ChunkPool>) -> bool {
+        let len: usize = parts.iter().map(|part| part.len()).sum();
+        let room = self.open_chunk.as_ref().map_or(0, |(_, chunk)| chunk.room());
+        let Some(mut spare) = pool.take(len.saturating_sub(room)) else { return false };
 
-            let next = || (position, spare.next().expect("enough chunks were taken"));
-            let rest = self.open_chunk.get_or_insert_with(next).1.fill(bytes);
-            position += (bytes.len() - rest.len()) as u64;
-            bytes = rest;
+        for part in parts {
+            position += part.len() as u64;
+            let mut rest = self.open_chunk.as_mut().map_or(*part, |(_, chunk)| chunk.fill(part));
+            while !rest.is_empty() {
+                self.close_chunk();
+                let at = position - rest.len() as u64;
+                let mut chunk = spare.pop().expect("enough chunks were taken");
+                rest = chunk.fill(rest);
+                self.open_chunk = Some((at, chunk));
+            }
         }
+        true
     }
 
     /// Copies the bytes from `position` on; returns how many there were.
@@ -131,7 +142,8 @@ impl WriteBehind {
 
     /// Copies an append into chunks of `pool`. `position` must be the file's length. Returns false, and
     /// changes nothing, if the queue has to be drained first or the append is better written by itself.
-    pub fn try_buffer(&self, parts: &[&[u8]], mut position: u64, pool: &Arc<ChunkPool>) -> bool {
+    #[inline]
+    pub fn try_buffer(&self, parts: &[&[u8]], position: u64, pool: &Arc<ChunkPool>) -> bool {
         let len: usize = parts.iter().map(|part| part.len()).sum();
         let mut queue = self.queue.lock();
         let queued = queue.range().unwrap_or(position..position);
@@ -144,15 +156,15 @@ impl WriteBehind {
             return false;
         }
 
-        let room = queue.open_chunk.as_ref().map_or(0, |(_, chunk)| chunk.room());
-        let Some(spare) = pool.take(len.saturating_sub(room)) else { return false };
-
-        let mut spare = spare.into_iter();
-        for part in parts {
-            queue.buffer(part, position, &mut spare);
-            position += part.len() as u64;
+        if let Some((_, chunk)) = &mut queue.open_chunk
+            && len <= chunk.room()
+        {
+            for part in parts {
+                chunk.fill(part);
+            }
+            return true;
         }
-        true
+        queue.buffer_in_new_chunks(parts, position, pool)
     }
 
     /// Whether bytes before `end` wait for a write to the page cache.

@@ -230,6 +230,7 @@ impl BatchHeader {
     /// # Errors
     /// `Cut` with fewer than [`HEADER_LEN`] bytes, `Magic` for another message format, `Length` below a
     /// header.
+    #[inline]
     pub fn decode(bytes: &[u8]) -> Result<Self, BatchError> {
         // Formats 0 and 1 have shorter headers with the magic at the same position, so check it first.
         if let Some(&magic) = bytes.get(MAGIC_AT)
@@ -282,12 +283,14 @@ impl BatchHeader {
     }
 
     /// Bytes of the whole batch, header included.
+    #[inline]
     pub const fn total_len(&self) -> usize {
         LENGTH_PREFIX + self.batch_length as usize
     }
 
     /// Whether the max timestamp is valid. Some clients set only the first record's and leave this one at -1
     /// or 0; then it must be computed from the records.
+    #[inline]
     pub const fn has_max_timestamp(&self) -> bool {
         let base = self.base_timestamp.raw();
         let max = self.max_timestamp.raw();
@@ -320,16 +323,19 @@ impl BatchHeader {
     }
 
     /// The last record's offset. Bytes from anywhere may say anything, hence the wrapping sum.
+    #[inline]
     pub const fn last_offset(&self) -> Offset {
         Offset::new(self.base_offset.raw().wrapping_add(self.last_offset_delta as i64))
     }
 
     /// The offset after the last record.
+    #[inline]
     pub const fn next_offset(&self) -> Offset {
         Offset::new(self.last_offset().raw().wrapping_add(1))
     }
 
     /// The last record's sequence number, wrapped as Kafka's are.
+    #[inline]
     pub const fn last_sequence(&self) -> Sequence {
         if self.base_sequence.raw() < 0 {
             self.base_sequence
@@ -357,6 +363,7 @@ impl BatchHeader {
     ///
     /// # Errors
     /// `Codec` for a number that no codec has.
+    #[inline]
     pub fn compression(&self) -> Result<Compression, BatchError> {
         let codec = self.attributes.codec();
         Compression::from_code(codec).ok_or(BatchError::Codec { codec })

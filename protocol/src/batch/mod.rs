@@ -53,8 +53,8 @@ pub use records::{DEFAULT_RECORDS_LIMIT, Record, RecordHeader, Records, records,
 pub use rewrite::{Decompressed, RawRecord};
 pub use scan::{BatchView, Scan, Split, scan, split};
 pub use stream::RecordStream;
-pub use validate::{Limits, validate};
-pub use walk::{RecordFault, RecordRules, WalkedBatch, walk};
+pub use validate::{Limits, validate, validate_replicated};
+pub use walk::{RecordFault, RecordRules, walk};
 
 use crate::ids::{ProducerEpoch, ProducerId, Sequence, Timestamp};
 
@@ -83,6 +83,7 @@ impl Batch {
 
     /// Bytes of the whole batch, header included.
     #[allow(clippy::len_without_is_empty)]
+    #[inline]
     pub const fn len(&self) -> usize {
         HEADER_LEN + self.payload.len()
     }

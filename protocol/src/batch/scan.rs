@@ -23,6 +23,7 @@ impl BatchView<'_> {
     ///
     /// # Errors
     /// `Crc` when they differ.
+    #[inline(always)]
     pub fn check_crc(&self) -> Result<(), BatchError> {
         let expected = self.header.crc;
         let found = crc_fast::crc32_iscsi(&self.bytes[CRC_START..]);

@@ -1,20 +1,16 @@
 //! The checks of a batch's header and CRC. Their order is that of Kafka's `UnifiedLog` and `LogValidator`, so
 //! that the same invalid batch gets the same code. A leader then [walks](super::walk()) the records.
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 
-use super::{Batch, split};
-use super::{BatchError, InvalidBatch};
+use super::{Batch, BatchError, BatchHeader, BatchView, HEADER_LEN, InvalidBatch, scan};
 use crate::ids::{Offset, ProducerId};
 
-/// The limits set by the topic and by the sender's role.
+/// The limits that a topic sets for its producers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     /// The topic's `max.message.bytes`: the largest batch, header included.
     pub max_batch_bytes: usize,
-    /// Whether the sender is a leader whose log we copy: many batches, any base offset, control batches, gaps
-    /// that compaction left, and no limit on size, for the leader has checked that.
-    pub replicated: bool,
     /// Whether producers choose their batches' offsets, and may skip some. Otherwise the base offset is 0.
     pub offsets_given: bool,
 }
@@ -22,12 +18,7 @@ pub struct Limits {
 impl Limits {
     /// Limits for a producer on a topic with `max.message.bytes=max_batch_bytes`.
     pub const fn produced(max_batch_bytes: usize) -> Self {
-        Self { max_batch_bytes, replicated: false, offsets_given: false }
-    }
-
-    /// The limits that a follower applies to its leader's batches.
-    pub const fn replicated() -> Self {
-        Self { replicated: true, ..Self::produced(usize::MAX) }
+        Self { max_batch_bytes, offsets_given: false }
     }
 
     /// These limits for a topic whose producers give the offsets.
@@ -37,43 +28,53 @@ impl Limits {
     }
 }
 
-/// Walks `bytes` and checks every batch; the batches share the memory of `bytes`.
-///
-/// From a producer there must be exactly one batch and nothing after it. From a leader a last batch that is
-/// truncated by the fetch's byte limit is left out, and no batch at all is fine.
+/// Checks that a producer's `bytes` are exactly one valid batch, which then takes over their memory.
 ///
 /// # Errors
 /// The first thing that is wrong; none is worth a retry with the same bytes.
-pub fn validate(bytes: Bytes, limits: &Limits) -> Result<Vec<Batch>, BatchError> {
-    if limits.replicated {
-        return split(bytes).map(|batch| batch.and_then(replicated)).collect();
+pub fn validate(mut bytes: Bytes, limits: &Limits) -> Result<Batch, BatchError> {
+    if bytes.is_empty() {
+        return Err(InvalidBatch::Empty.into());
     }
 
-    let batch = match Batch::from_bytes(&bytes) {
-        Err(BatchError::Cut { available: 0, .. }) => return Err(InvalidBatch::Empty.into()),
-        other => other?,
-    };
-    if batch.len() != bytes.len() {
+    let header = BatchHeader::decode(&bytes)?;
+    let needed = header.total_len();
+    if bytes.len() < needed {
+        return Err(BatchError::Cut { needed, available: bytes.len() });
+    }
+    if bytes.len() > needed {
         return Err(InvalidBatch::SeveralBatches.into());
     }
 
-    produced(&batch, limits)?;
-    Ok(vec![batch])
+    check_produced(&BatchView { header, position: 0, bytes: &bytes }, limits)?;
+    bytes.advance(HEADER_LEN);
+    Ok(Batch { header, payload: bytes })
 }
 
-fn replicated(batch: Batch) -> Result<Batch, BatchError> {
-    batch.check_crc()?;
+/// Checks the batches that a leader has sent, which then share the memory of `bytes`. They may have any size
+/// and base offset, be control batches, and have the gaps that compaction leaves. A last batch that the
+/// fetch's byte limit has truncated is left out.
+///
+/// # Errors
+/// The first thing that is wrong.
+pub fn validate_replicated(bytes: &Bytes) -> Result<Vec<Batch>, BatchError> {
+    let mut batches = Vec::new();
+    for view in scan(bytes) {
+        let view = view?;
+        view.check_crc()?;
 
-    let header = &batch.header;
-    let possible =
-        header.last_offset_delta >= 0 && header.record_count >= 0 && header.base_offset >= Offset::ZERO;
-    if !possible || header.record_count.saturating_sub(1) > header.last_offset_delta {
-        return Err(InvalidBatch::Count.into());
+        let header = view.header;
+        let possible =
+            header.last_offset_delta >= 0 && header.record_count >= 0 && header.base_offset >= Offset::ZERO;
+        if !possible || header.record_count.saturating_sub(1) > header.last_offset_delta {
+            return Err(InvalidBatch::Count.into());
+        }
+        batches.push(Batch { header, payload: bytes.slice_ref(&view.bytes[HEADER_LEN..]) });
     }
-    Ok(batch)
+    Ok(batches)
 }
 
-fn produced(batch: &Batch, limits: &Limits) -> Result<(), BatchError> {
+fn check_produced(batch: &BatchView<'_>, limits: &Limits) -> Result<(), BatchError> {
     let header = &batch.header;
     let misplaced = if limits.offsets_given {
         header.base_offset < Offset::ZERO
@@ -84,8 +85,8 @@ fn produced(batch: &Batch, limits: &Limits) -> Result<(), BatchError> {
     if misplaced || header.base_offset.raw() > i64::MAX / 2 {
         return Err(InvalidBatch::BaseOffset.into());
     }
-    if batch.len() > limits.max_batch_bytes {
-        return Err(BatchError::TooLarge { length: batch.len(), limit: limits.max_batch_bytes });
+    if batch.bytes.len() > limits.max_batch_bytes {
+        return Err(BatchError::TooLarge { length: batch.bytes.len(), limit: limits.max_batch_bytes });
     }
 
     batch.check_crc()?;
@@ -94,7 +95,7 @@ fn produced(batch: &Batch, limits: &Limits) -> Result<(), BatchError> {
         return Err(InvalidBatch::Attributes.into());
     }
 
-    if limits.offsets_given && is_padding(batch) {
+    if limits.offsets_given && is_padding(header) {
         return Ok(());
     }
     if header.record_count <= 0 {
@@ -110,18 +111,18 @@ fn produced(batch: &Batch, limits: &Limits) -> Result<(), BatchError> {
     if header.is_control() {
         return Err(InvalidBatch::Control.into());
     }
-    Ok(check_producer(batch)?)
+    Ok(check_producer(header)?)
 }
 
-/// Whether a batch only stands for offsets without a record, as a mirror sends it.
-fn is_padding(batch: &Batch) -> bool {
-    let header = &batch.header;
+/// Whether a batch only stands for offsets without a record, as a mirror sends it. A placeholder has no
+/// payload, so its header is all that there is to compare.
+fn is_padding(header: &BatchHeader) -> bool {
     (0..i32::MAX).contains(&header.last_offset_delta)
-        && *batch == Batch::placeholder(header.base_offset, header.last_offset_delta, header.leader_epoch)
+        && *header
+            == Batch::placeholder(header.base_offset, header.last_offset_delta, header.leader_epoch).header
 }
 
-fn check_producer(batch: &Batch) -> Result<(), InvalidBatch> {
-    let header = &batch.header;
+fn check_producer(header: &BatchHeader) -> Result<(), InvalidBatch> {
     if !header.has_producer() {
         return if header.is_transactional() { Err(InvalidBatch::Transactional) } else { Ok(()) };
     }
@@ -142,7 +143,7 @@ mod tests {
         let ordinary = Limits::produced(1 << 20);
         let given = ordinary.with_offsets_given(true);
         let padding = |delta| Batch::placeholder(Offset::ZERO, delta, crate::ids::LeaderEpoch::NONE);
-        assert_eq!(validate(padding(4).to_bytes(), &given), Ok(vec![padding(4)]));
+        assert_eq!(validate(padding(4).to_bytes(), &given), Ok(padding(4)));
         let mut with_payload = Batch { payload: Bytes::from_static(b"x"), ..padding(4) };
         with_payload.seal();
         for (batch, limits) in

@@ -52,26 +52,18 @@ pub enum RecordFault {
     Timestamp(Timestamp),
 }
 
-/// A batch whose records are well-formed.
-#[derive(Debug, PartialEq, Eq)]
-pub struct WalkedBatch {
-    /// The batch as it is to be stored, unless a record has a fault.
-    pub batch: Batch,
-    /// The bytes of its records without compression.
-    pub record_bytes: usize,
-}
-
 /// Reads every record of a batch that has passed [`validate`](super::validate), and reports each that breaks
-/// the rules to `on_fault`, with its index.
+/// the rules to `on_fault`, with its index. Makes `batch` what is to be stored, and returns the bytes of its
+/// records without compression.
 ///
 /// # Errors
 /// `Record` if lengths, the count, offsets or headers are wrong; `Decompress` and `Bomb`; `TooLarge` if the
 /// batch is so in the topic's codec.
 pub fn walk(
-    mut batch: Batch,
+    batch: &mut Batch,
     rules: &RecordRules,
     on_fault: &mut dyn FnMut(i32, RecordFault),
-) -> Result<WalkedBatch, BatchError> {
+) -> Result<usize, BatchError> {
     let codec = batch.header.compression()?;
     let target = rules.compression.filter(|target| target.codec != codec);
     let mut walker = RecordWalker::new(&batch.header, rules, on_fault);
@@ -103,7 +95,7 @@ pub fn walk(
     if is_changed {
         batch.seal();
     }
-    Ok(WalkedBatch { batch, record_bytes })
+    Ok(record_bytes)
 }
 
 fn compress_plain(

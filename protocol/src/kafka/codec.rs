@@ -135,10 +135,15 @@ pub(super) fn begin_response(header: &RequestHeader) -> BytesMut {
 }
 
 /// Sets a frame's length, now that it's known.
-pub(super) fn end_frame(mut out: BytesMut) -> Bytes {
+pub(super) fn end_frame(out: BytesMut) -> Bytes {
+    with_frame_length(out).freeze()
+}
+
+/// As [`end_frame`], without the allocation that makes the frame shareable.
+pub(super) fn with_frame_length(mut out: BytesMut) -> BytesMut {
     let length = u32::try_from(out.len() - PREFIX_LEN).expect("a message of ours is shorter than 2 GiB");
     out[..PREFIX_LEN].copy_from_slice(&length.to_be_bytes());
-    out.freeze()
+    out
 }
 
 /// Encodes a request in `version`: a whole frame, length prefix included.

@@ -1,9 +1,9 @@
 //! The broker's side of OffsetCommit. The request is read in one pass into a list that also takes the
 //! results, and the response is written from that list.
 
-use bytes::{BufMut, Bytes};
+use bytes::{BufMut, Bytes, BytesMut};
 
-use super::codec::end_frame;
+use super::codec::with_frame_length;
 use super::cursor::{Cursor, Malformed};
 use super::fetch_response::Parts;
 use super::group_pause::Reset;
@@ -16,6 +16,9 @@ const THROTTLE_TIME: i16 = 3;
 const NO_RETENTION_TIME: i16 = 5;
 const LEADER_EPOCHS: i16 = 6;
 const INSTANCE_ID: i16 = 7;
+
+/// The least that a partition takes in a request, which bounds what is reserved for an untrusted count.
+const PARTITION_BYTES_MIN: usize = 14;
 
 /// An OffsetCommit request.
 #[derive(Debug, PartialEq, Eq)]
@@ -71,7 +74,7 @@ fn read(request: &Request, partitions_max: usize) -> Result<Commit, Malformed> {
         generation: Generation::new(i32::from_be_bytes(cursor.array()?)),
         member: MemberId::new(cursor.required_string()?),
         instance: if version >= INSTANCE_ID { cursor.string()?.map(str::to_owned) } else { None },
-        topics: Vec::new(),
+        topics: Vec::with_capacity(1),
         reset: None,
     };
     if version < NO_RETENTION_TIME {
@@ -80,8 +83,9 @@ fn read(request: &Request, partitions_max: usize) -> Result<Commit, Malformed> {
 
     for _ in 0..cursor.count()? {
         let name = TopicName::new(cursor.required_string()?);
-        let mut partitions = Vec::new();
-        for _ in 0..cursor.partition_count()? {
+        let count = cursor.partition_count()?;
+        let mut partitions = Vec::with_capacity(count.min(cursor.rest.len() / PARTITION_BYTES_MIN));
+        for _ in 0..count {
             let partition = PartitionId::new(i32::from_be_bytes(cursor.array()?));
             let offset = Offset::new(i64::from_be_bytes(cursor.array()?));
             let leader_epoch = match version {
@@ -103,7 +107,7 @@ fn read(request: &Request, partitions_max: usize) -> Result<Commit, Malformed> {
 }
 
 /// The whole frame of the response.
-pub fn encode_commit(header: &RequestHeader, topics: &[CommitTopic], throttle_time_ms: i32) -> Bytes {
+pub fn encode_commit(header: &RequestHeader, topics: &[CommitTopic], throttle_time_ms: i32) -> BytesMut {
     let mut out = Parts::<Bytes>::new(header);
     if header.version >= THROTTLE_TIME {
         out.buffer.put_i32(throttle_time_ms);
@@ -121,7 +125,7 @@ pub fn encode_commit(header: &RequestHeader, topics: &[CommitTopic], throttle_ti
         out.no_tags();
     }
     out.no_tags();
-    end_frame(out.buffer)
+    with_frame_length(out.buffer)
 }
 
 #[cfg(test)]
@@ -215,7 +219,7 @@ mod tests {
             let request = request(version);
             let mut topics = read_commit(&request, usize::MAX).unwrap().topics;
             topics[0].partitions[1].1 = ErrorCode::NOT_COORDINATOR;
-            let frame = encode_commit(&request.header, &topics, 20);
+            let frame = encode_commit(&request.header, &topics, 20).freeze();
             let (_, response) =
                 decode_response::<OffsetCommitRequest>(frame.slice(PREFIX_LEN..), version).unwrap();
             assert_eq!(encode_response(&request.header, &response).unwrap(), frame);

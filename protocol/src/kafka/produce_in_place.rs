@@ -1,14 +1,17 @@
 //! The broker's side of Produce. The message structs would take a third of a small request's time, so the
 //! request is read where it lies, and the response is written from a flat list.
 
-use bytes::{BufMut, Bytes};
+use std::ops::Range;
 
-use super::codec::end_frame;
+use bytes::{BufMut, Bytes, BytesMut};
+
+use super::codec::with_frame_length;
 use super::cursor::{Cursor, Malformed};
 use super::fetch_response::{Parts, put_endpoints};
 use super::messages::fetch_response::NodeEndpoint;
 use super::messages::produce_response::BatchIndexAndErrorMessage;
 use super::{ErrorCode, Request, RequestHeader};
+use crate::batch::HEADER_LEN;
 use crate::error::WireError;
 use crate::ids::{BrokerId, LeaderEpoch, Offset, PartitionId, Timestamp, TopicId, TopicName};
 
@@ -17,6 +20,9 @@ const LOG_START: i16 = 5;
 const RECORD_ERRORS: i16 = 8;
 const LEADER_HINTS: i16 = 10;
 const TOPIC_IDS: i16 = 13;
+
+/// The most bytes that a partition without an error takes in a response.
+const ACKNOWLEDGED_BYTES: usize = 36;
 
 /// A request's topic: by name, or in later versions by id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -66,14 +72,15 @@ impl<'a> ProduceReader<'a> {
         Ok(Self { transactional_id, acks, timeout_ms, request, cursor })
     }
 
-    /// Lists the request's partitions. Each gets what `of_topic` has made of its topic, and its records.
+    /// Lists the request's partitions. Each gets what `of_topic` has made of its topic, and the place of its
+    /// records in the request's body.
     pub fn read<T, P>(
         self,
         mut of_topic: impl FnMut(Topic<&'a str>) -> T,
-        mut of_partition: impl FnMut(&T, PartitionId, Bytes) -> P,
+        mut of_partition: impl FnMut(&T, PartitionId, Range<usize>) -> P,
     ) -> Result<Vec<P>, WireError> {
         let Self { request, mut cursor, .. } = self;
-        let mut listed = Vec::with_capacity(1);
+        let mut listed = Vec::new();
 
         for _ in 0..cursor.count().map_err(unreadable)? {
             let topic = if request.header.version >= TOPIC_IDS {
@@ -83,11 +90,15 @@ impl<'a> ProduceReader<'a> {
             };
             let topic = of_topic(topic.map_err(unreadable)?);
 
-            for _ in 0..cursor.partition_count().map_err(unreadable)? {
+            let partitions = cursor.partition_count().map_err(unreadable)?;
+            // The count can't be trusted, so reserve only for the batches that the request has room for.
+            listed.reserve(partitions.min(cursor.rest.len() / HEADER_LEN));
+            for _ in 0..partitions {
                 let partition = PartitionId::new(i32::from_be_bytes(cursor.array().map_err(unreadable)?));
                 let records = cursor.bytes().map_err(unreadable)?.unwrap_or_default();
+                let end = request.body.len() - cursor.rest.len();
                 cursor.skip_tagged_fields().map_err(unreadable)?;
-                listed.push(of_partition(&topic, partition, request.body.slice_ref(records)));
+                listed.push(of_partition(&topic, partition, end - records.len()..end));
             }
             cursor.skip_tagged_fields().map_err(unreadable)?;
         }
@@ -139,8 +150,10 @@ pub fn encode_produce(
     results: &[PartitionResult],
     throttle_time_ms: i32,
     endpoints: &[NodeEndpoint],
-) -> Bytes {
+) -> BytesMut {
     let mut out = Parts::new(header);
+    out.buffer.reserve(results.len() * ACKNOWLEDGED_BYTES);
+
     let topics = results.chunk_by(|a, b| a.0.topic.is_clone_of(&b.0.topic));
     out.count(topics.clone().count());
     for partitions in topics {
@@ -161,19 +174,19 @@ pub fn encode_produce(
     } else {
         out.no_tags();
     }
-    end_frame(out.buffer)
+    with_frame_length(out.buffer)
 }
 
 fn put_partition(out: &mut Parts<Bytes>, version: i16, (target, result): &PartitionResult) {
     let done = result.as_ref().ok();
     let failed = result.as_ref().err();
-    out.buffer.put_i32(target.partition.raw());
-    out.buffer.put_i16(failed.map_or(0, |failed| failed.code.raw()));
-    out.buffer.put_i64(done.map_or(-1, |done| done.base_offset.raw()));
-    out.buffer.put_i64(done.map_or(-1, |done| done.append_time.raw()));
-    if version >= LOG_START {
-        out.buffer.put_i64(done.map_or(-1, |done| done.log_start.raw()));
-    }
+    let mut numbers = [0; 30];
+    numbers[..4].copy_from_slice(&target.partition.raw().to_be_bytes());
+    numbers[4..6].copy_from_slice(&failed.map_or(0, |failed| failed.code.raw()).to_be_bytes());
+    numbers[6..14].copy_from_slice(&done.map_or(-1, |done| done.base_offset.raw()).to_be_bytes());
+    numbers[14..22].copy_from_slice(&done.map_or(-1, |done| done.append_time.raw()).to_be_bytes());
+    numbers[22..].copy_from_slice(&done.map_or(-1, |done| done.log_start.raw()).to_be_bytes());
+    out.buffer.extend_from_slice(if version >= LOG_START { &numbers } else { &numbers[..22] });
 
     if version >= RECORD_ERRORS {
         let records = failed.map_or(&[][..], |failed| &failed.records);
@@ -250,7 +263,7 @@ mod tests {
             request.body = body.into();
             let ours = ProduceReader::new(&request, usize::MAX).and_then(|reader| {
                 let head = (reader.transactional_id, reader.acks, reader.timeout_ms);
-                Ok((head, reader.read(|topic| topic, |topic, id, records| (*topic, id.raw(), records))?))
+                Ok((head, reader.read(|topic| topic, |topic, id, records| (*topic, id.raw(), request.body.slice(records)))?))
             });
             let decoded = request.decode::<ProduceRequest>();
             let theirs = decoded.as_ref().map(|body| {
@@ -290,7 +303,8 @@ mod tests {
             let results =
                 [(target(1, 0), Ok(done)), (target(1, 1), Err(Box::new(failed))), (target(2, 0), Ok(done))];
             let header = request(version).header;
-            let frame = encode_produce(&header, &results, 20, &[NodeEndpoint::default().with_port(1)]);
+            let frame =
+                encode_produce(&header, &results, 20, &[NodeEndpoint::default().with_port(1)]).freeze();
             let (_, response) =
                 decode_response::<ProduceRequest>(frame.slice(PREFIX_LEN..), version).unwrap();
             assert_eq!(encode_response(&header, &response).unwrap(), frame);

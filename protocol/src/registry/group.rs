@@ -4,9 +4,8 @@
 //! (the 2011 algorithm). The first to join sets the kind in the group's node, and the other kind is rejected.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::record::Record;
 use super::transaction::{Outcome, TransactionRecord, TransactionState};
@@ -57,7 +56,8 @@ pub struct OffsetRecord {
     pub timestamp: Timestamp,
     /// The topic's identity: a topic of the same name that is made later has no offsets.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    topic_id: Option<Arc<str>>,
+    #[serde(serialize_with = "write_topic_id", deserialize_with = "read_topic_id")]
+    topic_id: Option<TopicId>,
     /// Later offsets whose transactions have not ended, oldest first. A plain commit supersedes them all.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pending: Vec<PendingOffset>,
@@ -109,15 +109,26 @@ const fn no_time() -> Timestamp {
     Timestamp::NONE
 }
 
+fn write_topic_id<S: Serializer>(id: &Option<TopicId>, serializer: S) -> Result<S::Ok, S::Error> {
+    id.map(|id| id.to_string()).serialize(serializer)
+}
+
+/// A text that is no id becomes `TopicId::NONE`, which no topic has.
+fn read_topic_id<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<TopicId>, D::Error> {
+    let text = Option::<String>::deserialize(deserializer)?;
+    Ok(text.map(|text| TopicId::parse(&text).unwrap_or(TopicId::NONE)))
+}
+
 impl OffsetRecord {
     /// An offset of a topic's partition.
+    #[inline]
     pub fn new(
         topic: TopicId,
         (offset, leader_epoch): (Offset, LeaderEpoch),
         metadata: String,
         timestamp: Timestamp,
     ) -> Self {
-        let topic_id = (topic != TopicId::NONE).then(|| topic.to_string().into());
+        let topic_id = (topic != TopicId::NONE).then_some(topic);
         Self { offset, leader_epoch, metadata, timestamp, topic_id, pending: Vec::new() }
     }
 
@@ -137,15 +148,16 @@ impl OffsetRecord {
 
     /// The id of the topic that it was committed for; `None` if its writer recorded none.
     pub fn topic_id(&self) -> Option<TopicId> {
-        TopicId::parse(self.topic_id.as_deref()?)
+        self.topic_id.filter(|id| *id != TopicId::NONE)
     }
 
     /// Whether it is an offset of the topic that has this identity now.
     pub fn is_of(&self, topic: TopicId) -> bool {
-        self.topic_id.as_ref().is_none_or(|id| **id == topic.to_string())
+        self.topic_id.is_none_or(|id| id == topic)
     }
 
     /// Whether the two are equal apart from their commit times.
+    #[inline]
     pub fn says_the_same(&self, other: &Self) -> bool {
         self.offset == other.offset
             && self.leader_epoch == other.leader_epoch
@@ -165,6 +177,7 @@ impl OffsetRecord {
     }
 
     /// The offset that arrived last, pending or committed.
+    #[inline]
     pub fn last_accepted(&self) -> Offset {
         self.pending.last().map_or(self.offset, |last| last.offset.offset)
     }
@@ -181,11 +194,11 @@ impl OffsetRecord {
 
     /// A partition's record after a transactional commit.
     pub fn with_pending(current: Option<Self>, added: PendingOffset) -> Self {
-        let topic_id = &added.offset.topic_id;
-        let current = current.filter(|current| current.topic_id.is_none() || current.topic_id == *topic_id);
+        let topic_id = added.offset.topic_id;
+        let current = current.filter(|current| current.topic_id.is_none() || current.topic_id == topic_id);
         let nothing =
             || Self::new(TopicId::NONE, (Offset::new(-1), LeaderEpoch::NONE), String::new(), Timestamp::NONE);
-        let mut record = Self { topic_id: topic_id.clone(), ..current.unwrap_or_else(nothing) };
+        let mut record = Self { topic_id, ..current.unwrap_or_else(nothing) };
 
         record.pending.retain(|one| one.key != added.key);
         record.pending.push(added);
@@ -207,6 +220,39 @@ impl OffsetRecord {
 
 impl Record for OffsetRecord {
     const WHAT: &'static str = "a committed offset";
+
+    /// The same bytes as serde's, in a third of its time: every commit writes one for each partition.
+    fn to_bytes(&self) -> Vec<u8> {
+        /// The field names, the numbers and the topic's id.
+        const USUAL_BYTES: usize = 128;
+        const INFALLIBLE: &str = "a vector takes any text and number";
+
+        let mut number = itoa::Buffer::new();
+        let mut json = Vec::with_capacity(USUAL_BYTES + self.metadata.len());
+        json.extend_from_slice(br#"{"offset":"#);
+        json.extend_from_slice(number.format(self.offset.raw()).as_bytes());
+        json.extend_from_slice(br#","leader_epoch":"#);
+        json.extend_from_slice(number.format(self.leader_epoch.raw()).as_bytes());
+        if !self.metadata.is_empty() {
+            json.extend_from_slice(br#","metadata":"#);
+            serde_json::to_writer(&mut json, &self.metadata).expect(INFALLIBLE);
+        }
+
+        json.extend_from_slice(br#","timestamp":"#);
+        json.extend_from_slice(number.format(self.timestamp.raw()).as_bytes());
+        if let Some(id) = self.topic_id {
+            json.extend_from_slice(br#","topic_id":""#);
+            json.extend_from_slice(&id.to_ascii());
+            json.push(b'"');
+        }
+        if !self.pending.is_empty() {
+            json.extend_from_slice(br#","pending":"#);
+            serde_json::to_writer(&mut json, &self.pending).expect(INFALLIBLE);
+        }
+
+        json.push(b'}');
+        json
+    }
 }
 
 /// A consumer: the value of `/consumers/<group>/ids/<consumer>`, as Kafka 0.8 wrote it.
@@ -234,6 +280,8 @@ impl Record for ConsumerRecord {
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use super::*;
 
     #[test]
@@ -252,6 +300,29 @@ mod tests {
         assert!(old.is_of(topic), "who didn't say which topic means the one of that name");
         assert_eq!(OffsetRecord::read(b"{"), None);
         assert_eq!(OffsetRecord::read(&[0xff]), None);
+    }
+
+    fn any_offset() -> impl Strategy<Value = OffsetRecord> {
+        let topic = prop_oneof![Just(TopicId::NONE), any::<[u8; 16]>().prop_map(TopicId::from_bytes)];
+        (topic, any::<(i64, i32, i64)>(), "(?s).{0,4}").prop_map(
+            |(topic, (offset, epoch, time), metadata)| {
+                OffsetRecord::new(
+                    topic,
+                    (Offset::new(offset), LeaderEpoch::new(epoch)),
+                    metadata,
+                    Timestamp::new(time),
+                )
+            },
+        )
+    }
+
+    proptest! {
+        #[test]
+        fn an_offset_is_written_as_serde_would(mut record in any_offset(), pending in prop::option::of(any_offset())) {
+            let key = TransactionKey { producer: ProducerId::new(7), number: 1 };
+            record.pending.extend(pending.map(|offset| PendingOffset { transactional_id: "t".into(), key, offset }));
+            prop_assert_eq!(record.to_bytes(), serde_json::to_vec(&record).expect("JSON"));
+        }
     }
 
     #[test]

@@ -25,8 +25,6 @@
 //! /transactions/<bucket>/<transactional id>                   a producer and its latest transaction (ours)
 //! ```
 
-use std::fmt::Write as _;
-
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
 use crate::ids::{BrokerId, GroupId, MemberId, PartitionId, TopicId, TopicName, TransactionalId};
@@ -185,12 +183,7 @@ const EMPTY_GROUP: &str = "%";
 
 /// A group: whatever isn't a letter, a digit, `_` or `-` is percent-encoded, dots at the beginning too.
 pub fn group(group: &GroupId) -> String {
-    group_with_capacity(group, 0)
-}
-
-/// A group's node, with room for `more` bytes. Each commit needs two such paths, so they are allocated once.
-fn group_with_capacity(group: &GroupId, more: usize) -> String {
-    let mut path = String::with_capacity(GROUPS.len() + 1 + group.as_str().len() + more);
+    let mut path = String::with_capacity(GROUPS.len() + 1 + group.as_str().len());
     path.extend([GROUPS, "/"]);
     match group.as_str() {
         "" => path.push_str(EMPTY_GROUP),
@@ -276,9 +269,17 @@ pub fn topic_offsets(id: &GroupId, topic: &TopicName) -> String {
 
 /// A group's offset of a partition.
 pub fn offset(id: &GroupId, topic: &TopicName, partition: PartitionId) -> String {
-    let mut path = group_with_capacity(id, "/offsets//2147483647".len() + topic.as_str().len());
-    path.extend(["/offsets/", topic.as_str(), "/"]);
-    write!(path, "{partition}").expect("a string takes any text");
+    offset_below(&group(id), topic, partition)
+}
+
+/// As [`offset`], for a caller that has the path of the [`group`] already.
+pub fn offset_below(group: &str, topic: &TopicName, partition: PartitionId) -> String {
+    let mut path = String::with_capacity(group.len() + "/offsets//2147483647".len() + topic.as_str().len());
+    path.push_str(group);
+    path.push_str("/offsets/");
+    path.push_str(topic.as_str());
+    path.push('/');
+    path.push_str(itoa::Buffer::new().format(partition.raw()));
     path
 }
 

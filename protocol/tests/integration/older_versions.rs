@@ -297,7 +297,7 @@ proptest! {
         prop_assert_eq!((records[0].len(), records[1].len()), (0, 0));
         prop_assert_eq!(refusal, Some(ErrorCode::CORRUPT_MESSAGE));
 
-        let batches = batch::validate(records[2].clone(), &Limits::produced(1 << 20)).expect("a valid batch");
+        let batches = [batch::validate(records[2].clone(), &Limits::produced(1 << 20)).expect("a valid batch")];
         let stamped = |(_, (time, key, value))| (if magic == 0 { NOW.raw() } else { time }, key, value);
         prop_assert_eq!(records_of(&batches), Vec::from_iter((0..).zip(messages.into_iter().map(stamped))));
         prop_assert_eq!(batches[0].header.compression(), Ok(codec));

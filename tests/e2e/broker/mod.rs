@@ -38,6 +38,7 @@ mod open_files;
 mod overload;
 mod panics;
 mod partition_requests;
+mod pipelined_produce;
 #[cfg(debug_assertions)]
 mod quarantine;
 mod reconnect;

@@ -43,6 +43,17 @@ fn commits_keep_their_order_among_all_requests_of_a_connection() {
 }
 
 #[test]
+fn the_last_offset_counts_if_a_commit_names_a_partition_twice() {
+    let (_server, mut client) = start();
+    let mut commit = commit_of("g", STANDALONE, (7, ""), "t");
+    let partitions = &mut commit.topics[0].partitions;
+    partitions.push(partitions[0].clone().with_committed_offset(3));
+
+    assert_eq!(code(&client.call(9, &commit)), 0);
+    assert_eq!(committed(&mut client, "g"), 3);
+}
+
+#[test]
 fn an_offset_fetch_completes_while_commits_are_always_in_flight() {
     const IN_FLIGHT: i32 = 50;
     let (server, mut client) = start();

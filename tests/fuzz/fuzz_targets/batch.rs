@@ -8,7 +8,7 @@ use loggos_protocol::batch::{self, Limits};
 fuzz_target!(|data: &[u8]| {
     let bytes = Bytes::copy_from_slice(data);
     let _ = batch::validate(bytes.clone(), &Limits::produced(1 << 20));
-    let _ = batch::validate(bytes.clone(), &Limits::replicated());
+    let _ = batch::validate_replicated(&bytes);
     for found in batch::split(bytes).flatten() {
         if let Ok(records) = batch::records_within(&found, 1 << 20) {
             for record in records.take(10_000) {

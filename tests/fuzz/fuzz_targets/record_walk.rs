@@ -76,16 +76,19 @@ fuzz_target!(|data: &[u8]| {
     let compression =
         Compression::from_code(topic_codec).map(|codec| CompressionSetting { codec, level: None });
     let rules = RecordRules { compression, ..RecordRules::lenient(LIMIT) };
-    let Ok(walked) = batch::walk(sent.clone(), &rules, &mut |_, fault| panic!("{fault:?}")) else { return };
+    let mut walked = sent.clone();
+    if batch::walk(&mut walked, &rules, &mut |_, fault| panic!("{fault:?}")).is_err() {
+        return;
+    }
 
-    let records = consumed(&walked.batch);
-    assert_eq!(walked.batch.check_crc(), Ok(()));
+    let records = consumed(&walked);
+    assert_eq!(walked.check_crc(), Ok(()));
     assert_eq!(records, consumed(&sent));
     assert!(records.iter().map(|record| record.offset.raw()).eq(0..count.into()));
-    assert!(records.iter().all(|record| record.timestamp <= walked.batch.header.max_timestamp));
+    assert!(records.iter().all(|record| record.timestamp <= walked.header.max_timestamp));
 
     // The walk may have compressed the records itself.
-    if walked.batch.header.compression() == Ok(Compression::Gzip) {
-        assert!(assert_flate2_agrees(&walked.batch.payload));
+    if walked.header.compression() == Ok(Compression::Gzip) {
+        assert!(assert_flate2_agrees(&walked.payload));
     }
 });

@@ -47,7 +47,7 @@ pub mod streams;
 mod usage_by_user;
 
 pub use loggos_registry::Place as TopicNamePartition;
-pub use offsets::committed::OffsetsByPartition;
+pub use offsets::committed::{OffsetList, OffsetsByPartition};
 pub use offsets::connection::{ClientConnection, CommittingClient};
 pub use offsets::guards::{CommitGuard, CommitGuards};
 pub(crate) use ownership::pending_offsets::PendingCommit;

@@ -94,6 +94,7 @@ pub struct ClientAccess {
 }
 
 impl ClientAccess {
+    #[inline]
     pub fn new(
         security: &Arc<Security>,
         identity: Arc<ClientIdentity>,
@@ -103,14 +104,17 @@ impl ClientAccess {
         Self { security: Arc::clone(security), identity, peer, client_id }
     }
 
+    #[inline]
     pub fn principal(&self) -> &Principal {
         &self.identity.principal
     }
 
+    #[inline]
     pub fn client_id(&self) -> &str {
         self.client_id.as_deref().unwrap_or_default()
     }
 
+    #[inline]
     pub fn enforcement(&self) -> Enforcement {
         match self.principal() {
             Principal::Server => Enforcement::Off,
@@ -122,6 +126,7 @@ impl ClientAccess {
     }
 
     /// Whether the client must log in before any request is served.
+    #[inline]
     pub fn lacks_login(&self) -> bool {
         match self.principal() {
             Principal::Unauthenticated => true,

@@ -236,11 +236,13 @@ struct ResolvedQuotas {
 pub struct ConnectionThrottle(Option<Arc<ResolvedQuotas>>);
 
 impl ConnectionThrottle {
+    #[inline]
     fn of(&self, quota: QuotaType) -> Option<&Limit> {
         self.0.as_ref()?.limits.get(&quota)
     }
 
     /// The quota's value, if there is one.
+    #[inline]
     pub fn limit(&self, quota: QuotaType) -> Option<f64> {
         self.of(quota).map(|limit| limit.meter.lock().limit)
     }
@@ -284,7 +286,12 @@ impl ConnectionThrottle {
 
     /// The `throttle_time_ms` for a response: the remaining throttle time under `quota` or under
     /// `request_percentage`, whichever is longer.
+    #[inline]
     pub fn time_ms(&self, quota: QuotaType) -> i32 {
+        if self.0.is_none() {
+            return 0;
+        }
+
         let remaining = self.remaining(quota).max(self.remaining(QuotaType::Request));
         i32::try_from(remaining.as_micros().div_ceil(1000)).unwrap_or(i32::MAX)
     }

@@ -43,7 +43,8 @@ impl LogDirState {
         };
         for (UnjournalledTail { log, .. }, batches) in tails.iter().zip(batches) {
             debug_assert!(!log.integrity.is_suspect(), "only a checkpoint stores a suspicion");
-            self.commit.journal_batches(&log.core, batches.into());
+            let bytes = batches.iter().map(|written| written.batch.len()).sum();
+            self.commit.journal_batches(&log.core, &batches, bytes);
         }
 
         // A recovered log already counts these batches as flushed, so startup must wait until the journal has

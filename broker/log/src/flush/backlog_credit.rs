@@ -33,6 +33,7 @@ impl BacklogCredit {
     /// Updates how long the log still counts as backlogged, at an append of `bytes`. `backlog` is the log's
     /// unflushed bytes, including this append. A large backlog renews the allowance, and otherwise the append
     /// uses up a part of it.
+    #[inline]
     pub(crate) fn note_append(&mut self, bytes: usize, backlog: usize, now: impl FnOnce() -> Duration) {
         if backlog >= BACKLOGGED_FROM {
             self.bytes = CREDIT_BYTES;

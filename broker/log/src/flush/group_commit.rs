@@ -3,24 +3,25 @@
 
 use std::collections::{BTreeSet, VecDeque};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use loggos_protocol::ids::Offset;
-use loggos_storage::journal::{self, AppendListener, AppendMark, Entries, Journal, Lsn};
+use loggos_protocol::ids::Timestamp;
+use loggos_storage::contention::Bulk;
+use loggos_storage::journal::{AppendListener, AppendMark, EntrySink, Journal, JournalError, Lsn};
 use loggos_storage::reserve::Reserve;
 use loggos_sync::{Instant, Mutex};
 
 use super::FlushTarget;
-use super::journal_entry::{HeldBatches, ReplicaIncarnation, UnjournalledBatch};
+use super::journal_entry::{REFERENCE_BYTES, ReplicaIncarnation, UnjournalledBatch};
 use super::journal_erasure::JournalErasure;
 use super::maintenance_signal::MaintenanceSignal;
 use super::producer_growth::ProducerGrowth;
 use super::sync_pool::SyncPool;
 use crate::files::stray_tracker::StrayTracker;
 use crate::files::throughput::DiskThroughput;
-use crate::{JournalMode, LogCore, LogDirOptions, LogError};
+use crate::{JournalMode, LogCore, LogDirOptions, LogError, LogId};
 
 loggos_metrics::declare! {
     FLUSHED_BYTES_TOTAL: Counter(Bytes) = "loggos_flushed_bytes_total",
@@ -37,9 +38,6 @@ loggos_metrics::declare! {
 /// journal. At about this size, writing the bytes a second time into the journal costs as much as a separate
 /// sync of the segment.
 const BYPASS_BYTES: usize = 256 << 10;
-/// Batches go to the journal in pieces of about this size, which is well below the size of the smallest
-/// journal file.
-const PIECE_BYTES: usize = 256 << 10;
 
 /// Makes the appends of all logs in a log directory durable, and holds the write state that those logs share.
 pub(crate) struct GroupCommitter {
@@ -64,6 +62,8 @@ pub(crate) struct GroupCommitter {
     bypassed: AtomicUsize,
     journalled_total: loggos_metrics::Counter,
     bypassed_total: loggos_metrics::Counter,
+    /// For each kind of bulk work, the time of the last append for which it was throttled.
+    limited_at: [AtomicI64; 2],
     /// The logs with unflushed records, which `tick` flushes once their `flush.ms` has passed.
     watched: Mutex<Vec<Weak<dyn FlushTarget>>>,
     /// The logs whose dirty pages are to be written to the disk in the background. A log is in this list at
@@ -155,6 +155,7 @@ impl GroupCommitter {
             bypassed: AtomicUsize::new(0),
             journalled_total: FLUSHED_BYTES_TOTAL.with([("route", "journal")]),
             bypassed_total: FLUSHED_BYTES_TOTAL.with([("route", "bypass")]),
+            limited_at: [i64::MIN; 2].map(AtomicI64::new),
             watched: Mutex::default(),
             dirty: Mutex::default(),
             failed: OnceLock::new(),
@@ -232,40 +233,54 @@ impl GroupCommitter {
         self.bypassed.load(Ordering::Relaxed)
     }
 
-    /// Copies batches into the journal. The batches count as flushed when the journal's write returns.
-    pub(crate) fn journal_batches(&self, core: &Arc<LogCore>, batches: HeldBatches) {
-        let Some((end, bytes)) = extent(&batches) else { return };
-        self.journalled_total.increment(bytes as u64);
-        self.throughput.counts.journalled.add(bytes as u64);
-
-        let mut entries = Entries::with_capacity(batches.len());
-        for written in batches {
-            written.copy_into(&mut entries, &core.id, PIECE_BYTES);
+    /// Throttles bulk work on the journal's device, for the sake of an append at the time `appended_at`. The
+    /// batches of a request have the same time, so the device reads its clock once for them.
+    #[inline]
+    pub(crate) fn limit_bulk_work(&self, kind: Bulk, appended_at: Timestamp) {
+        let limited_at = &self.limited_at[kind as usize];
+        if limited_at.load(Ordering::Relaxed) != appended_at.raw() {
+            limited_at.store(appended_at.raw(), Ordering::Relaxed);
+            self.journal.device().limit(kind);
         }
-        self.append(core, entries, end, bytes);
     }
 
-    /// Journals references (position and header, without the records) to batches that are already durable in
-    /// their segments. The batches count as flushed when the journal's write returns.
-    pub(crate) fn journal_references(&self, core: &Arc<LogCore>, batches: HeldBatches) {
-        let Some((end, bytes)) = extent(&batches) else { return };
+    /// Copies `batches`, which have so many `bytes`, into the journal. The batches count as flushed when the
+    /// journal's write returns.
+    #[inline]
+    pub(crate) fn journal_batches(&self, core: &Arc<LogCore>, batches: &[UnjournalledBatch], bytes: usize) {
+        self.journalled_total.increment(bytes as u64);
+        self.throughput.counts.journalled.add(bytes as u64);
+        self.append(core, batches, bytes, UnjournalledBatch::push_copy);
+    }
+
+    /// Journals references (position and header, without the records) to `batches`, which have so many
+    /// `bytes` and are already durable in their segments. The batches count as flushed when the journal's
+    /// write returns.
+    pub(crate) fn journal_references(
+        &self,
+        core: &Arc<LogCore>,
+        batches: &[UnjournalledBatch],
+        bytes: usize,
+    ) {
         self.bypassed_total.increment(bytes as u64);
         self.throughput.counts.bypassed.add(bytes as u64);
         self.bypassed.fetch_add(bytes, Ordering::Relaxed);
-
-        let entries: Entries = batches.into_iter().map(|written| written.into_reference(&core.id)).collect();
-        let backlog = entries.iter().map(|entry| entry.head.len()).sum();
-        self.append(core, entries, end, backlog);
+        self.append(core, batches, batches.len() * REFERENCE_BYTES, UnjournalledBatch::push_reference);
     }
 
-    /// Queues one log's `entries` for the journal. When they are durable, the log is flushed up to offset
-    /// `end`. Until then, `backlog` bytes are added to the log's `journal_backlog`.
-    ///
-    /// The entries are queued in pieces of about `PIECE_BYTES`. Only the last piece advances the flushed
-    /// offset, which acknowledges the records. The journal reports a piece as durable only when all earlier
-    /// pieces are.
-    fn append(&self, core: &Arc<LogCore>, mut entries: Entries, end: Offset, backlog: usize) {
-        assert!(!entries.is_empty(), "the flushed end advances only with a journal entry");
+    /// Queues the entries that `push` makes of one log's `batches`. When all entries are durable, the log is
+    /// flushed up to the last batch's end, which acknowledges the records. Until then, `backlog` bytes are
+    /// added to the log's `journal_backlog`.
+    #[inline]
+    fn append(
+        &self,
+        core: &Arc<LogCore>,
+        batches: &[UnjournalledBatch],
+        backlog: usize,
+        push: impl Fn(&UnjournalledBatch, &mut EntrySink<'_>, &LogId) -> Result<(), JournalError>,
+    ) {
+        let Some(last) = batches.last() else { return };
+        let end = last.batch.header.next_offset();
         debug_assert!(backlog > 0, "the backlog shows whether a log has entries in the queue");
         debug_assert!(end <= core.end(), "a batch is in its segment before it is journalled");
 
@@ -279,17 +294,11 @@ impl GroupCommitter {
         core.journal_backlog.fetch_add(backlog, Ordering::Relaxed);
         self.activity.note();
 
-        while !entries.is_empty() {
-            let rest = entries.split_off(first_piece(&entries));
-            let piece = std::mem::replace(&mut entries, rest);
-            let mark = entries.is_empty().then_some(AppendMark { end: end.raw(), bytes: backlog });
-            let listener = Arc::clone(core) as Arc<dyn AppendListener>;
-
-            if let Err(error) = self.journal.append_cumulative(piece, listener, mark) {
-                core.fail(&error.into());
-                return;
-            }
-        }
+        let listener = Arc::clone(core) as Arc<dyn AppendListener>;
+        let mark = AppendMark { end: end.raw(), bytes: backlog };
+        self.journal.append_cumulative(listener, mark, |sink| {
+            batches.iter().try_for_each(|batch| push(batch, sink, &core.id))
+        });
     }
 
     pub(crate) fn watch(&self, log: Weak<dyn FlushTarget>) {
@@ -395,23 +404,4 @@ fn observe(journal: &Journal, is_journal_shared: bool, options: &LogDirOptions) 
         }
     }));
     throughput
-}
-
-/// The offset after the last of these batches, and their total size in bytes.
-fn extent(batches: &[UnjournalledBatch]) -> Option<(Offset, usize)> {
-    Some((
-        batches.last()?.batch.header.next_offset(),
-        batches.iter().map(|written| written.batch.len()).sum(),
-    ))
-}
-
-/// How many of the leading `entries` go into the next append to the journal: enough to reach `PIECE_BYTES`,
-/// or else all.
-fn first_piece(entries: &[journal::Entry]) -> usize {
-    let mut bytes = 0;
-    let fills = |entry: &journal::Entry| {
-        bytes += entry.head.len() + entry.body.len();
-        bytes >= PIECE_BYTES
-    };
-    entries.iter().position(fills).map_or(entries.len(), |last| last + 1)
 }

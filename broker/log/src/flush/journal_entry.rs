@@ -11,16 +11,21 @@
 //! batch. A fragment is an append of a part of a batch.
 
 use bytes::{Buf, Bytes};
-use loggos_protocol::batch::{Batch, BatchHeader};
+use loggos_protocol::batch::{Batch, BatchHeader, HEADER_LEN};
 use loggos_protocol::coding::BufExt;
 use loggos_protocol::ids::{Offset, PartitionId, Timestamp, TopicId};
-use loggos_storage::journal;
-use smallvec::SmallVec;
+use loggos_storage::journal::{self, EntrySink, JournalError};
 
 use crate::LogId;
 
 /// The size of an entry's fixed header, which precedes the batch.
 const HEAD: usize = 1 + 16 + 4 + 8 + 8 + 8;
+/// The size of a `Reference` entry.
+pub(super) const REFERENCE_BYTES: usize = HEAD + HEADER_LEN + 8;
+/// A larger batch is split into `Fragment` entries of this size, which is well below the size of the smallest
+/// journal file.
+const FRAGMENT_BYTES: usize = 256 << 10;
+
 const APPEND: u8 = 1;
 const TRUNCATE: u8 = 2;
 const LOG_START: u8 = 3;
@@ -81,92 +86,87 @@ pub(crate) struct UnjournalledBatch {
     pub time: Timestamp,
 }
 
-/// The batches of a log that wait for a flush. Usually only one batch waits, which the `SmallVec` stores
-/// without an allocation.
-pub(crate) type HeldBatches = SmallVec<UnjournalledBatch, 1>;
-
 impl UnjournalledBatch {
-    /// Adds to `entries` the journal entries from which replay can restore this batch. A batch whose payload
-    /// exceeds `body_max` bytes is split into several `Fragment` entries.
-    pub(super) fn copy_into(self, entries: &mut journal::Entries, id: &LogId, body_max: usize) {
-        let payload = &self.batch.payload;
-        if payload.len() <= body_max {
-            entries.push(self.into_append(id));
-            return;
+    /// Queues the journal entries from which replay can restore this batch.
+    #[inline]
+    pub(super) fn push_copy(&self, sink: &mut EntrySink<'_>, id: &LogId) -> Result<(), JournalError> {
+        if self.batch.payload.len() <= FRAGMENT_BYTES {
+            self.push_append(sink, id)
+        } else {
+            self.push_fragments(sink, id)
         }
-
-        let header = Bytes::copy_from_slice(&self.batch.header.encode());
-        let mut position = self.position;
-        for bytes in [header].into_iter().chain(payload.chunks(body_max).map(|part| payload.slice_ref(part)))
-        {
-            let len = bytes.len() as u64;
-            entries.push(change(id, &LogChange::Fragment { segment: self.segment, position, bytes }));
-            position += len;
-        }
-
-        debug_assert_eq!(position, self.position + self.batch.len() as u64, "the fragments cover the batch");
-        // Replaying a `Fragment` entry only writes bytes into the segment file. The `Reference` entry makes
-        // replay add the batch to the log, and so must follow all fragments.
-        entries.push(self.into_reference(id));
     }
 
-    /// The journal entry that has only this batch's position and header. For a batch whose bytes are already
-    /// durable, in its segment or in earlier `Fragment` entries.
-    pub(super) fn into_reference(self, id: &LogId) -> journal::Entry {
+    #[inline]
+    fn push_append(&self, sink: &mut EntrySink<'_>, id: &LogId) -> Result<(), JournalError> {
+        let mut both_heads = [0; HEAD + HEADER_LEN];
+        both_heads[..HEAD].copy_from_slice(&head(APPEND, id, self.segment, self.position));
+        both_heads[HEAD..].copy_from_slice(&self.batch.header.encode());
+        sink.push(&both_heads, &self.batch.payload)
+    }
+
+    fn push_fragments(&self, sink: &mut EntrySink<'_>, id: &LogId) -> Result<(), JournalError> {
+        let payload = &self.batch.payload;
+        let header = Bytes::copy_from_slice(&self.batch.header.encode());
+        let parts = payload.chunks(FRAGMENT_BYTES).map(|part| payload.slice_ref(part));
+
+        let mut position = self.position;
+        for bytes in [header].into_iter().chain(parts) {
+            sink.push(&head(FRAGMENT, id, self.segment, position), &bytes)?;
+            position += bytes.len() as u64;
+        }
+        debug_assert_eq!(position, self.position + self.batch.len() as u64, "the fragments cover the batch");
+
+        // Replaying a `Fragment` entry only writes bytes into the segment file. The `Reference` entry makes
+        // replay add the batch to the log, and so must follow all fragments.
+        self.push_reference(sink, id)
+    }
+
+    /// Queues the journal entry that has only this batch's position and header. For a batch whose bytes are
+    /// already durable, in its segment or in earlier `Fragment` entries.
+    pub(super) fn push_reference(&self, sink: &mut EntrySink<'_>, id: &LogId) -> Result<(), JournalError> {
         if self.batch.header.is_control() {
             // A transaction marker is journalled whole, because only its record says whether the transaction
             // commits or aborts.
-            return self.into_append(id);
+            return self.push_append(sink, id);
         }
-        let Self { segment, position, batch, time } = self;
-        change(id, &LogChange::Reference { segment, position, header: batch.header, time })
-    }
 
-    fn into_append(self, id: &LogId) -> journal::Entry {
-        let mut head = head(APPEND, id, self.segment.raw(), self.position);
-        head.extend_from_slice_copy(&self.batch.header.encode());
-        journal::Entry { head, body: self.batch.payload }
+        let Self { segment, position, time, .. } = *self;
+        let entry = change(id, &LogChange::Reference { segment, position, header: self.batch.header, time });
+        sink.push(&entry.head, &entry.body)
     }
 }
 
 pub(crate) fn change(id: &LogId, change: &LogChange) -> journal::Entry {
-    let (kind, offset, body) = match change {
-        LogChange::Append { segment, position, batch } => {
-            return journal::Entry { head: head(APPEND, id, segment.raw(), *position), body: batch.clone() };
-        }
+    let entry = |kind, a, b, body| journal::Entry { head: head(kind, id, a, b).to_vec(), body };
+    match change {
+        LogChange::Append { segment, position, batch } => entry(APPEND, *segment, *position, batch.clone()),
         LogChange::Fragment { segment, position, bytes } => {
-            return journal::Entry {
-                head: head(FRAGMENT, id, segment.raw(), *position),
-                body: bytes.clone(),
-            };
+            entry(FRAGMENT, *segment, *position, bytes.clone())
         }
         LogChange::Reference { segment, position, header, time } => {
-            let mut head = head(REFERENCE, id, segment.raw(), *position);
-            head.extend_from_slice_copy(&header.encode());
-            head.extend_from_slice_copy(&time.raw().to_be_bytes());
-            return journal::Entry { head, body: Bytes::new() };
+            let head = head(REFERENCE, id, *segment, *position);
+            let head = [&head[..], &header.encode(), &time.raw().to_be_bytes()].concat();
+            journal::Entry { head, body: Bytes::new() }
         }
         LogChange::Truncate { end, segment, position } => {
-            let body = Bytes::copy_from_slice(&end.raw().to_be_bytes());
-            return journal::Entry { head: head(TRUNCATE, id, segment.raw(), *position), body };
+            entry(TRUNCATE, *segment, *position, Bytes::copy_from_slice(&end.raw().to_be_bytes()))
         }
-        LogChange::LogStart(offset) => (LOG_START, offset.raw(), Bytes::new()),
-        LogChange::Create(topic) => (CREATE, 0, Bytes::from(topic.clone())),
-        LogChange::Delete => (DELETE, 0, Bytes::new()),
-    };
-    journal::Entry { head: head(kind, id, offset, 0), body }
+        LogChange::LogStart(offset) => entry(LOG_START, *offset, 0, Bytes::new()),
+        LogChange::Create(topic) => entry(CREATE, Offset::ZERO, 0, Bytes::from(topic.clone())),
+        LogChange::Delete => entry(DELETE, Offset::ZERO, 0, Bytes::new()),
+    }
 }
 
-fn head(kind: u8, id: &LogId, a: i64, b: u64) -> journal::EntryHead {
-    let mut bytes = journal::EntryHead::new();
-    bytes.push(kind);
-    bytes.extend_from_slice_copy(&id.topic_id.to_bytes());
-    bytes.extend_from_slice_copy(&id.partition.raw().to_be_bytes());
-    bytes.extend_from_slice_copy(&id.incarnation.to_be_bytes());
-    bytes.extend_from_slice_copy(&a.to_be_bytes());
-    bytes.extend_from_slice_copy(&b.to_be_bytes());
+#[inline]
+fn head(kind: u8, id: &LogId, a: Offset, b: u64) -> [u8; HEAD] {
+    let mut bytes = [kind; HEAD];
+    bytes[1..17].copy_from_slice(&id.topic_id.to_bytes());
+    bytes[17..21].copy_from_slice(&id.partition.raw().to_be_bytes());
+    bytes[21..29].copy_from_slice(&id.incarnation.to_be_bytes());
+    bytes[29..37].copy_from_slice(&a.raw().to_be_bytes());
+    bytes[37..].copy_from_slice(&b.to_be_bytes());
 
-    debug_assert_eq!(bytes.len(), HEAD, "replay finds the body after the head");
     debug_assert!(!is_newer(&bytes), "this version replays every kind that it writes");
     bytes
 }

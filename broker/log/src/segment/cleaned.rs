@@ -60,6 +60,7 @@ impl EmptyPairs {
 impl Segment {
     /// Remembers a batch that is being written if it has no records, to detect two such batches in a row,
     /// which kafka-go can't parse.
+    #[inline]
     pub(crate) fn note_if_empty(&self, located: &BatchPosition) {
         if located.header.record_count == 0 {
             self.empty_pairs.lock().note(located);

@@ -83,6 +83,7 @@ impl SegmentIndexState {
 
     /// Updates the index and the timestamps for a batch with the maximum timestamp `time`. `base` is the
     /// segment's base offset.
+    #[inline]
     pub(crate) fn note(&mut self, base: Offset, located: &BatchPosition, time: Timestamp, interval: u64) {
         let BatchPosition { position, header } = located;
         if *position == 0 || self.since_entry >= interval {
@@ -106,6 +107,7 @@ impl SegmentIndexState {
     }
 
     /// Updates the segment's first and maximum timestamps, without adding an index entry.
+    #[inline]
     pub(crate) fn note_time(&mut self, time: Timestamp) {
         if time.raw() >= 0 {
             self.max_timestamp = self.max_timestamp.max(time);

@@ -239,6 +239,7 @@ impl Segment {
         self.file.path()
     }
 
+    #[inline]
     pub(super) fn len(&self) -> u64 {
         self.file.len()
     }
@@ -307,6 +308,7 @@ impl Segment {
     }
 
     /// Appends one batch to the file, and returns the batch's position. After an error the file is unchanged.
+    #[inline(always)]
     pub(super) fn append(&self, piece: BatchToAppend<'_>, now: Timestamp, interval: u64) -> io::Result<u64> {
         debug_assert!(!self.has_postponed(), "a log with postponed writes takes no appends");
         self.file.check()?;
@@ -401,6 +403,7 @@ impl Segment {
         Ok(())
     }
 
+    #[inline]
     pub(super) fn facts(&self) -> SegmentSummary {
         let known = self.index.lock();
         SegmentSummary {

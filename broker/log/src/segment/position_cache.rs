@@ -24,6 +24,7 @@ pub(crate) struct BatchPositionCache {
 }
 
 impl BatchPositionCache {
+    #[inline]
     pub(crate) fn push(&mut self, header: &BatchHeader, segment: Offset, position: u64) {
         debug_assert!(
             self.batches.back().is_none_or(|last| last.next == header.base_offset),

@@ -24,7 +24,7 @@ use loggos_protocol::kafka::messages::{FetchRequest, FetchResponse};
 use tokio::time::Instant;
 
 use super::guard::{AuthorizationResult, RequestAuthorizer};
-use super::{EarlyExit, HandlerResult, RequestAttempt};
+use super::{AdmissionError, HandlerResult, RequestAttempt};
 use crate::partition::FetchOrigin;
 use crate::security::ConnectionThrottle;
 use request::{DEBUGGING_REPLICA, FetchContext};
@@ -51,7 +51,7 @@ pub(super) fn guard(
     AuthorizationResult::Pass
 }
 
-pub(super) fn begin(call: &RequestAttempt<'_>) -> Result<HandlerResult, EarlyExit> {
+pub(super) fn begin(call: &RequestAttempt<'_>) -> Result<HandlerResult, AdmissionError> {
     let arrived = Instant::now();
     let (body, _) = call.admit::<FetchRequest>()?;
     let mut context = call.context.clone();

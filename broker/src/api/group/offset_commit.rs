@@ -4,7 +4,7 @@ use bytes::Bytes;
 use futures::future::Either;
 use loggos_protocol::acl::Operation::Read;
 use loggos_protocol::acl::Resource;
-use loggos_protocol::ids::{PartitionId, TopicName};
+use loggos_protocol::ids::{PartitionId, Timestamp, TopicName};
 use loggos_protocol::kafka::commit_in_place::{
     Commit, CommitOffset, CommitTopic, encode_commit, read_commit,
 };
@@ -17,9 +17,9 @@ use crate::api::admin::audit::failure;
 use crate::api::call::PendingAuditEvent;
 use crate::api::guard::RequestAuthorizer;
 use crate::api::{
-    BrokerContext, EarlyExit, HandlerResult, RequestAttempt, RequestContext, ResponseAction, throttling,
+    AdmissionError, BrokerContext, HandlerResult, RequestAttempt, RequestContext, ResponseAction, throttling,
 };
-use crate::group::OffsetsByPartition;
+use crate::group::OffsetList;
 use crate::group::event::CallingMember;
 use crate::metadata::TopicView;
 use crate::security::Enforcement;
@@ -29,14 +29,14 @@ const MEMBER_EPOCHS: i16 = 9;
 /// The most partitions in one line of the audit log, which truncates long lines.
 const OFFSETS_PER_ACTION: usize = 40;
 
-pub(crate) fn begin(call: &RequestAttempt<'_>) -> Result<HandlerResult, EarlyExit> {
+pub(crate) fn begin(call: &RequestAttempt<'_>) -> Result<HandlerResult, AdmissionError> {
     let (commit, is_any_allowed) = call.admit_in_place(|request, check| {
         let mut commit = read_commit(request, call.entries_max)?;
         let is_any_allowed = check.is_none_or(|check| authorize(&mut commit, check));
         Ok((commit, is_any_allowed))
     })?;
     if !is_any_allowed {
-        return Err(EarlyExit::Complete(respond(call.context, &commit.topics)));
+        return Err(AdmissionError::Refused(respond(call.context, &commit.topics)));
     }
 
     let change = if commit.reset.is_some() { audit_reset(call, &commit) } else { None };
@@ -132,6 +132,7 @@ async fn store(
         for (requested, code) in partitions {
             *code = match &done {
                 _ if *code != ErrorCode::NONE => *code,
+                Ok(rejected) if rejected.is_empty() => continue,
                 Ok(rejected) => *rejected.get(&(name.clone(), requested.partition)).unwrap_or(code),
                 Err(code) => *code,
             };
@@ -155,18 +156,27 @@ fn respond(context: &RequestContext, topics: &[CommitTopic]) -> ResponseAction {
 
 /// Returns the offsets that are authorized and valid, and sets the error codes of the invalid offsets in
 /// `topics`.
-fn valid_offsets(context: &BrokerContext, topics: &mut [CommitTopic]) -> OffsetsByPartition {
+fn valid_offsets(context: &BrokerContext, topics: &mut [CommitTopic]) -> OffsetList {
     let view = context.metadata.view();
     let metadata_max = context.table.configs().offset_metadata_max_bytes;
-    let mut offsets = OffsetsByPartition::new();
+    let now = clock::now();
+
+    let mut offsets = OffsetList::with_capacity(topics.iter().map(|topic| topic.partitions.len()).sum());
     for CommitTopic { name, id, partitions } in topics {
         let found = view.topics.get(&*name).map(AsRef::as_ref);
         for (requested, code) in partitions.iter_mut().filter(|(_, code)| *code == ErrorCode::NONE) {
-            match checked(found, id.as_ref(), requested, metadata_max) {
-                Ok(offset) => offsets.extend([offset]),
+            match checked(found, id.as_ref(), requested, metadata_max, now) {
+                Ok(offset) => offsets.push(offset),
                 Err(error) => *code = error,
             }
         }
+    }
+
+    if !offsets.is_sorted_by(|a, b| a.0 < b.0) {
+        // As in Kafka, the last offset counts if the request names a partition twice.
+        offsets.reverse();
+        offsets.sort_by(|a, b| a.0.cmp(&b.0));
+        offsets.dedup_by(|a, b| a.0 == b.0);
     }
     offsets
 }
@@ -181,6 +191,7 @@ pub(crate) fn checked(
     topic_id: Option<&Bytes>,
     CommitOffset { partition, offset, leader_epoch, metadata }: &CommitOffset,
     metadata_max: usize,
+    now: Timestamp,
 ) -> Result<ValidatedOffset, ErrorCode> {
     if topic.is_some_and(|topic| !commit_topic_id::allows(topic_id, topic.id)) {
         return Err(ErrorCode::UNKNOWN_TOPIC_ID);
@@ -192,6 +203,6 @@ pub(crate) fn checked(
         return Err(ErrorCode::OFFSET_METADATA_TOO_LARGE);
     }
 
-    let record = OffsetRecord::new(topic.id, (*offset, *leader_epoch), metadata.clone(), clock::now());
+    let record = OffsetRecord::new(topic.id, (*offset, *leader_epoch), metadata.clone(), now);
     Ok(((topic.name.clone(), *partition), record))
 }

@@ -270,7 +270,7 @@ impl Converter {
 
         let (frame, recipe) = fetch.response(self.throttle.time_ms(QuotaType::Fetch));
         if message_bytes <= STEP_BYTES {
-            return ResponseAction::Frame(frame);
+            return ResponseAction::Frame(frame.into());
         }
 
         let converter = self.clone();
@@ -305,9 +305,10 @@ impl Converter {
 
 fn downgraded(outcome: ResponseAction, downgrade: Downgrade) -> ResponseAction {
     let ResponseAction::Frame(frame) = outcome else { return outcome };
-    downgrade
-        .response(&frame)
-        .map_or_else(|error| ConversionFailure::from(error).into(), ResponseAction::Frame)
+    match downgrade.response(&frame.freeze()) {
+        Ok(frame) => ResponseAction::Frame(frame.into()),
+        Err(error) => ConversionFailure::from(error).into(),
+    }
 }
 
 async fn acquire_room(bytes: usize) -> MemoryLease {

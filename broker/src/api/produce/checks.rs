@@ -3,6 +3,7 @@
 //!
 //! The connection begins no other request during the checks, so slow checks can't reorder batches.
 
+use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -79,7 +80,8 @@ impl ValidationPool {
 /// The records that a Produce request carries for one partition, and the local replica that they are for.
 pub(super) struct ProducePartition {
     pub target: Target,
-    pub records: Bytes,
+    /// Where the records are in the request's body.
+    pub records: Range<usize>,
     pub candidate: Result<AppendCandidate, UnservedReason>,
 }
 
@@ -107,6 +109,7 @@ pub(super) enum CheckStage {
 }
 
 impl CheckStage {
+    #[inline]
     fn after(policy: &AppendPolicy, checked: BatchValidation) -> Self {
         match checked {
             Ok(batch) if policy.needs_schemas => Self::AwaitsSchemas(batch),
@@ -115,6 +118,7 @@ impl CheckStage {
     }
 
     /// The batch to append to `partition`, or the reason why it is rejected.
+    #[inline]
     pub(super) fn into_batch(self, partition: &Partition) -> BatchValidation {
         match self {
             Self::Checked(checked) => checked,
@@ -126,6 +130,7 @@ impl CheckStage {
         }
     }
 
+    #[inline]
     fn limit_records(&mut self, nameable: &mut usize) {
         match self {
             Self::Checked(Err(rejection)) => rejection.limit_records(nameable),
@@ -137,6 +142,7 @@ impl CheckStage {
 
 /// The state of validating all batches of one Produce request.
 pub(super) struct ProduceChecks {
+    pub body: Bytes,
     /// In the order of the request, which may name a partition twice.
     pub batches: Vec<ProducePartition>,
     pub now: Timestamp,
@@ -149,8 +155,9 @@ pub(super) struct ProduceChecks {
 }
 
 impl ProduceChecks {
-    pub(super) fn new(batches: Vec<ProducePartition>, now: Timestamp) -> Self {
+    pub(super) fn new(body: Bytes, batches: Vec<ProducePartition>, now: Timestamp) -> Self {
         Self {
+            body,
             batches,
             now,
             nameable: NAMED_MAX,
@@ -173,17 +180,19 @@ impl ProduceChecks {
     /// `compression.type`.
     pub(super) fn may_expand(&self) -> bool {
         self.batches.iter().any(|ProducePartition { records, candidate, .. }| {
-            candidate
-                .as_ref()
-                .is_ok_and(|one| matches!(one.state, CheckStage::Unchecked) && one.policy.may_expand(records))
+            let Ok(AppendCandidate { policy, state: CheckStage::Unchecked, .. }) = candidate else {
+                return false;
+            };
+            policy.may_expand(&self.body[records.clone()])
         })
     }
 
     /// Runs the checks that are cheap enough for the network thread. Schemas are validated later.
     pub(super) fn begin(&mut self) {
-        for ProducePartition { records: bytes, candidate, .. } in &mut self.batches {
+        for ProducePartition { records, candidate, .. } in &mut self.batches {
             if let Ok(AppendCandidate { policy, state, .. }) = candidate
-                && let Some(checked) = policy.check_quickly(bytes, self.now, &mut self.quick)
+                && let Some(checked) =
+                    policy.check_quickly(self.body.slice(records.clone()), self.now, &mut self.quick)
             {
                 *state = CheckStage::after(policy, checked);
                 state.limit_records(&mut self.nameable);
@@ -239,18 +248,19 @@ impl ProduceChecks {
     /// of the next batch to check.
     fn check_from(&mut self, first: usize, validation: &ValidationPool) -> usize {
         let began = Instant::now();
-        for (index, ProducePartition { records: bytes, candidate, .. }) in
+        for (index, ProducePartition { records, candidate, .. }) in
             self.batches.iter_mut().enumerate().skip(first)
         {
             let Ok(AppendCandidate { partition, policy, state }) = candidate else { continue };
             if matches!(state, CheckStage::Unchecked) {
-                let checked = if self.growth_bytes >= GROWTH_BYTES_MAX && policy.may_expand(bytes) {
+                let bytes = self.body.slice(records.clone());
+                let checked = if self.growth_bytes >= GROWTH_BYTES_MAX && policy.may_expand(&bytes) {
                     Err(outgrown())
                 } else {
                     policy.check(bytes, self.now)
                 };
                 if let Ok(batch) = &checked {
-                    self.growth_bytes += batch.len().saturating_sub(bytes.len());
+                    self.growth_bytes += batch.len().saturating_sub(records.len());
                 }
 
                 *state = CheckStage::after(policy, checked);

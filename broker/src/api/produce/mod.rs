@@ -15,24 +15,24 @@ use loggos_protocol::acl::Operation::Write;
 use loggos_protocol::acl::Resource;
 use loggos_protocol::batch::BatchHeader;
 use loggos_protocol::error::WireError;
-use loggos_protocol::ids::{LeaderEpoch, Timestamp, TopicName};
-use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::ids::{LeaderEpoch, TopicName};
 use loggos_protocol::kafka::produce_in_place::{ProduceReader, Target, Topic};
+use loggos_protocol::kafka::{ErrorCode, Request};
 use loggos_registry::clock;
 use tokio::time::Instant;
 
 use super::guard::{Denial, RequestAuthorizer};
 use super::{
-    EarlyExit, HandlerResult, RequestAttempt, RequestContext, ResponseAction, leader_change, replicas,
+    AdmissionError, AttemptOutcome, HandlerResult, RequestAttempt, RequestContext, ResponseAction, replicas,
 };
 use crate::blocking::blocking_if;
-use crate::log::LogId;
+use crate::log::{LogId, with_one_wakeup};
 use crate::log_dirs::{OnlineDirectory, ReplicaKey};
 use crate::offsets_topic;
 use crate::partition::append_policy::{AppendPolicy, BatchRejection};
-use crate::partition::{Acks, Partition};
+use crate::partition::{Acks, AppendParams, AppendedBatch, Partition};
 use checks::{AppendCandidate, CheckStage, ProduceChecks, ProducePartition, UnservedReason};
-use response::{AcceptedBatch, ProducePartitionStatus, respond};
+use response::{ProduceResponse, TransactionalAppend};
 use transaction::ProduceTransaction;
 
 /// The upper bound on `timeout_ms`.
@@ -49,27 +49,32 @@ struct ProduceParams {
     transaction: Result<Option<ProduceTransaction>, ErrorCode>,
 }
 
-pub(super) fn begin(call: &RequestAttempt<'_>) -> Result<HandlerResult, EarlyExit> {
-    let context = call.context;
-    let (terms, batches) = call.admit_in_place(|request, check| {
-        read(context, ProduceReader::new(request, call.entries_max)?, check)
-    })?;
-    if let Some(partition) = paused_partition(context, &batches) {
-        return Err(EarlyExit::Moving(partition));
-    }
+/// A Produce request that is parsed and authorized.
+struct AdmittedProduce {
+    terms: ProduceParams,
+    checks: ProduceChecks,
+    /// The request's replicas that are in-sync followers, and so may just have been elected. Normally there
+    /// are none.
+    followers: Vec<Arc<Partition>>,
+}
 
-    let mut checks = ProduceChecks::new(batches, clock::now());
-    let candidates = leader_change::candidates(checks.candidates().map(|batch| &batch.partition));
-    if !candidates.is_empty() && !call.is_final {
-        return Err(EarlyExit::MayLead(candidates));
+pub(super) fn begin(call: &RequestAttempt<'_>) -> Result<AttemptOutcome, AdmissionError> {
+    let context = call.context;
+    let AdmittedProduce { terms, mut checks, followers } =
+        call.admit_in_place(|request, check| read(context, request, call.entries_max, check))?;
+    if let Some(partition) = paused_partition(context, &checks.batches) {
+        return Ok(AttemptOutcome::AwaitsMove(partition));
+    }
+    if !followers.is_empty() && !call.is_final {
+        return Ok(AttemptOutcome::AwaitsLeadership(followers));
     }
 
     blocking_if(checks.batches.len() > INLINE_PARTITIONS, || checks.begin());
     let must_wait = context.table.dirs().open.iter().any(|dir| is_delayed_by(dir, &checks));
     if checks.is_complete() && !must_wait && !checks.quick.has_decompressed_much() {
-        return Ok(append_all(context, &terms, checks));
+        return Ok(AttemptOutcome::Begun(append_all(context, &terms, checks)));
     }
-    Err(EarlyExit::Paused(Box::pin(check_and_append(context.clone(), terms, checks))))
+    Ok(AttemptOutcome::Paused(Box::pin(check_and_append(context.clone(), terms, checks))))
 }
 
 /// Finishes checking and appending for a request that must wait for slow checks or a backlogged disk.
@@ -160,13 +165,15 @@ async fn wait_for_disks(context: &RequestContext, checks: &mut ProduceChecks) {
     }
 }
 
-/// Parses and authorizes the request. Returns its parameters, and its batches in order, each with the local
-/// replica if the client may write to the topic.
+/// Parses and authorizes the request. Each batch gets its local replica, if the client may write to the
+/// topic.
 fn read(
     context: &RequestContext,
-    reader: ProduceReader<'_>,
+    request: &Request,
+    partitions_max: usize,
     mut check: Option<&mut RequestAuthorizer<'_>>,
-) -> Result<(ProduceParams, Vec<ProducePartition>), WireError> {
+) -> Result<AdmittedProduce, WireError> {
+    let reader = ProduceReader::new(request, partitions_max)?;
     let id = reader.transactional_id.filter(|id| !id.is_empty());
     let acks = Acks::from_wire(reader.acks);
     let timeout = Duration::from_millis(u64::try_from(reader.timeout_ms).unwrap_or(0)).min(MAX_WAIT);
@@ -178,41 +185,53 @@ fn read(
     let request_denial = request_denial.map(|denial| ErrorCode::new(denial.code));
     let of_topic = |topic| {
         let denial = request_denial.or_else(|| deny(check.as_mut()?, topic));
-        match topic {
-            Topic::Name(name) => {
-                let name = TopicName::new(name);
-                let local_id = context.table.topic_id(&name);
-                (Topic::Name(name), local_id, denial)
-            }
-            Topic::Id(id) => (Topic::Id(id), Some(id), denial),
-        }
+        let (topic, local_id) = match topic {
+            Topic::Name(name) => match context.table.find_topic(name) {
+                Some((name, id)) => (Topic::Name(name), Some(id)),
+                None => (Topic::Name(TopicName::new(name)), None),
+            },
+            Topic::Id(id) => (Topic::Id(id), Some(id)),
+        };
+        (topic, local_id.and_then(|id| context.table.replicas_of(id)), denial)
     };
 
-    let batches = reader.read(of_topic, |(topic, local_id, denial), partition, records| {
-        let find = |topic| {
-            let found = local_id.and_then(|id| context.table.get_by_id(id, partition));
-            found.ok_or_else(|| UnservedReason::Absent(context.absent(topic, partition).code))
+    let mut followers = Vec::new();
+    let batches = reader.read(of_topic, |(topic, local_replicas, denial), partition, records| {
+        let target = Target { topic: topic.clone(), partition };
+        let candidate = match (denial, local_replicas.as_ref().and_then(|local| local.get(&partition))) {
+            (Some(code), _) => Err(UnservedReason::Denied(*code)),
+            (None, None) => Err(UnservedReason::Absent(absence_code(context, &target))),
+            (None, Some(partition)) => {
+                let (policy, is_in_sync_follower) = partition.replica.append_policy();
+                if is_in_sync_follower {
+                    followers.push(Arc::clone(partition));
+                }
+                Ok(AppendCandidate { partition: Arc::clone(partition), policy, state: CheckStage::Unchecked })
+            }
         };
-        let replica = match (topic, denial) {
-            (_, Some(code)) => Err(UnservedReason::Denied(*code)),
-            (Topic::Name(name), None) => find(replicas::RequestedTopicRef::Name(name)),
-            (Topic::Id(id), None) => find(replicas::RequestedTopicRef::Id(*id)),
-        };
-        let candidate = replica.map(|partition| AppendCandidate {
-            policy: partition.appender.policy(),
-            state: CheckStage::Unchecked,
-            partition,
-        });
-        ProducePartition { target: Target { topic: topic.clone(), partition }, records, candidate }
+        ProducePartition { target, records, candidate }
     })?;
 
+    let transaction_of = |id| ProduceTransaction::of(id, &request.body, &batches, context.version());
     let transaction = match acks {
-        Some(_) => id.map(|id| ProduceTransaction::of(id, &batches, context.version())).transpose(),
+        Some(_) => id.map(transaction_of).transpose(),
         None => Err(ErrorCode::INVALID_REQUIRED_ACKS),
     };
     // If `acks` is invalid, `transaction` holds the error, which fails every batch. Use `Acks::All` then,
     // only so that the client gets a response with those errors.
-    Ok((ProduceParams { acks: acks.unwrap_or(Acks::All), timeout, transaction }, batches))
+    let terms = ProduceParams { acks: acks.unwrap_or(Acks::All), timeout, transaction };
+    let checks = ProduceChecks::new(request.body.clone(), batches, clock::now());
+    Ok(AdmittedProduce { terms, checks, followers })
+}
+
+/// The error for a partition that has no replica on this broker.
+#[cold]
+fn absence_code(context: &RequestContext, target: &Target) -> ErrorCode {
+    let topic = match &target.topic {
+        Topic::Name(name) => replicas::RequestedTopicRef::Name(name),
+        Topic::Id(id) => replicas::RequestedTopicRef::Id(*id),
+    };
+    context.absent(topic, target.partition).code
 }
 
 fn deny(check: &mut RequestAuthorizer<'_>, topic: Topic<&str>) -> Option<ErrorCode> {
@@ -227,63 +246,82 @@ fn deny(check: &mut RequestAuthorizer<'_>, topic: Topic<&str>) -> Option<ErrorCo
 }
 
 fn append_all(context: &RequestContext, terms: &ProduceParams, checks: ProduceChecks) -> HandlerResult {
-    let appender = ProduceAppender { context, terms, now: checks.now };
-    // Appending consumes the batches, so their records are freed without waiting for the response.
-    let mut appended = Vec::with_capacity(checks.batches.len());
+    let ProduceChecks { body, batches, now, .. } = checks;
+    let mut appender = ProduceAppender {
+        context,
+        terms,
+        params: AppendParams::new(terms.acks, now),
+        body: &body,
+        response: ProduceResponse::new(batches.len()),
+    };
+
     // Run the appends as one piece of blocking work in two cases. With very many partitions, the appends may
     // each open or create a file, and must not delay the thread's other connections. With several log
     // directories, every append would enter blocking mode separately, which costs more than entering it once.
-    blocking_if(checks.batches.len() > INLINE_PARTITIONS || context.table.dirs().are_several(), || {
-        appended.extend(checks.batches.into_iter().map(|one| appender.take(one)))
-    });
+    let may_block = batches.len() > INLINE_PARTITIONS || context.table.dirs().are_several();
+    // Appending consumes the batches, so their records are freed without waiting for the response.
+    blocking_if(may_block, || with_one_wakeup(|| batches.into_iter().for_each(|one| appender.take(one))));
 
+    let response = appender.response;
     if terms.acks == Acks::None {
         // Without a response, only closing the connection can report an error, as in Kafka.
-        let failed = appended.iter().find_map(|done| done.result.as_ref().err());
-        return HandlerResult::Complete(match failed {
-            Some(BatchRejection { code, .. }) => {
-                ResponseAction::Close(format!("an append with acks=0 failed: {code:?}"))
-            }
+        return HandlerResult::Complete(match response.first_error() {
+            Some(code) => ResponseAction::Close(format!("an append with acks=0 failed: {code:?}")),
             None => ResponseAction::NoResponse,
         });
     }
 
-    HandlerResult::Pending(respond(context.clone(), appended, Instant::now() + terms.timeout))
+    HandlerResult::Pending(response.into_pending(context.clone(), Instant::now() + terms.timeout))
+}
+
+/// A batch that was not rejected immediately.
+enum AcceptedBatch {
+    Plain(AppendedBatch),
+    Transactional(TransactionalAppend),
 }
 
 /// Appends the checked batches of one Produce request to their partitions.
-#[derive(Clone, Copy)]
 struct ProduceAppender<'a> {
     context: &'a RequestContext,
     terms: &'a ProduceParams,
-    now: Timestamp,
+    params: AppendParams,
+    body: &'a [u8],
+    response: ProduceResponse,
 }
 
 impl ProduceAppender<'_> {
-    fn take(
-        &self,
-        ProducePartition { target, records, candidate }: ProducePartition,
-    ) -> ProducePartitionStatus {
-        let (result, partition) = match candidate {
+    #[inline]
+    fn take(&mut self, ProducePartition { target, records, candidate }: ProducePartition) {
+        let (rejection, partition) = match candidate {
             Ok(AppendCandidate { partition, policy, state }) => {
-                (self.append(&target, &partition, &policy, state), Some(partition))
+                match self.append(&target, &partition, &policy, state) {
+                    Ok(AcceptedBatch::Plain(appended)) => {
+                        return self.response.add_appended(target, appended);
+                    }
+                    Ok(AcceptedBatch::Transactional(append)) => {
+                        return self.response.add_transactional(target, append);
+                    }
+                    Err(rejection) => {
+                        self.log(&rejection, Some(&partition));
+                        (rejection, Some(partition))
+                    }
+                }
             }
-            Err(UnservedReason::Absent(code)) => (Err(self.reject_absent(&target, code)), None),
+            Err(UnservedReason::Absent(code)) => {
+                let rejection = self.reject_absent(&target, code);
+                self.log(&rejection, None);
+                (rejection, None)
+            }
             // Unlike the other errors, an ACL denial isn't logged here, because the authorizer has logged it
             // already.
-            Err(UnservedReason::Denied(code)) => {
-                self.note_refusal(&target, &records, code, None);
-                return ProducePartitionStatus { target, result: Err(code.into()), partition: None };
-            }
+            Err(UnservedReason::Denied(code)) => (code.into(), None),
         };
 
-        if let Err(rejection) = &result {
-            self.note_refusal(&target, &records, rejection.code, partition.as_deref());
-            self.log(rejection, partition.as_deref());
-        }
-        ProducePartitionStatus { target, result, partition }
+        self.note_refusal(&target, &self.body[records], rejection.code, partition.as_deref());
+        self.response.add_rejected(target, rejection);
     }
 
+    #[inline]
     fn append(
         &self,
         target: &Target,
@@ -291,8 +329,7 @@ impl ProduceAppender<'_> {
         policy: &AppendPolicy,
         state: CheckStage,
     ) -> Result<AcceptedBatch, BatchRejection> {
-        let Self { context, terms, now } = *self;
-        let acks = self.terms.acks;
+        let Self { context, terms, params, response, .. } = self;
         let transaction = terms.transaction.as_ref().map_err(|code| *code)?.as_ref();
         let mut batch = state.into_batch(partition)?;
         partition.replica.check_responsive()?;
@@ -300,12 +337,14 @@ impl ProduceAppender<'_> {
         let records = batch.header.record_count;
         let bytes = batch.len();
 
+        let waiter = response.next_waiter();
         let accepted = if batch.header.is_transactional() {
-            let batch = ProduceTransaction::batch(transaction, context, target, partition, batch, acks)?;
-            AcceptedBatch::Transactional(partition.appender.append_transactional(batch))
+            let batch =
+                ProduceTransaction::batch(transaction, context, target, partition, batch, terms.acks)?;
+            AcceptedBatch::Transactional(partition.appender.append_transactional(batch, waiter))
         } else {
             let order = context.connection.producer_order.of(target);
-            AcceptedBatch::Plain(partition.appender.append_in_order(order, batch, acks, now)?)
+            AcceptedBatch::Plain(partition.appender.append_in_order(order, batch, params, waiter)?)
         };
 
         partition.traffic.produced(records, bytes);

@@ -1,110 +1,137 @@
 //! The part of Produce after the appends: waits for the flushes that `acks` requires, and builds the
 //! response.
 
-use std::sync::Arc;
-
-use loggos_protocol::ids::Offset;
+use loggos_protocol::ids::{BrokerId, LeaderEpoch, Offset};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::produce::FAILED_AFTER_APPEND;
 use loggos_protocol::kafka::produce_in_place::{
-    Acknowledged, Failed, PartitionResult, Target, encode_produce,
+    Acknowledged, Failed, PartitionResult, Target, Topic, encode_produce,
 };
+use smallvec::SmallVec;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::transaction::explain;
 use crate::api::{PendingResponse, RequestContext, ResponseAction, leader_hints, throttling};
 use crate::partition::append_policy::BatchRejection;
-use crate::partition::{DelayedProduce, Partition, RETRY_BATCH};
+use crate::partition::{AckTicket, AckWaiter, AppendedBatch, RETRY_BATCH};
 
-/// A batch that was not rejected immediately, and awaits its acknowledgement.
-pub(super) enum AcceptedBatch {
-    Plain(DelayedProduce),
-    /// A transactional batch, which may wait for the transaction coordinator's verification before it is
-    /// appended.
-    Transactional(oneshot::Receiver<Result<DelayedProduce, ErrorCode>>),
+/// Yields the append of a transactional batch, which may first wait for the transaction coordinator's
+/// verification.
+pub(super) type TransactionalAppend = oneshot::Receiver<Result<AppendedBatch, ErrorCode>>;
+
+/// The response to a Produce request while its batches are appended and flushed.
+pub(super) struct ProduceResponse {
+    /// A success here is provisional until `ticket` has confirmed it.
+    results: SmallVec<PartitionResult, 1>,
+    ticket: AckTicket,
+    /// The transactional batches, each with its index in `results`.
+    transactional: Vec<(usize, TransactionalAppend)>,
 }
 
-/// The result so far of the append to one partition of a Produce request.
-pub(super) struct ProducePartitionStatus {
-    pub target: Target,
-    pub result: Result<AcceptedBatch, BatchRejection>,
-    /// The local replica, from which a `NOT_LEADER_OR_FOLLOWER` error gets the current leader (KIP-951).
-    pub partition: Option<Arc<Partition>>,
-}
+impl ProduceResponse {
+    pub(super) fn new(batches: usize) -> Self {
+        Self {
+            results: SmallVec::with_capacity(batches),
+            ticket: AckTicket::new(batches),
+            transactional: Vec::new(),
+        }
+    }
 
-/// Responds once every batch has succeeded or failed. A batch is reported as written only if its
-/// `DelayedProduce` has completed without an error, which happens only after the flushes that `acks`
-/// requires. A batch that is reported as failed may still be in the log.
-pub(super) fn respond(
-    context: RequestContext,
-    mut appended: Vec<ProducePartitionStatus>,
-    deadline: Instant,
-) -> PendingResponse {
-    Box::pin(async move {
-        for ProducePartitionStatus { result, .. } in &mut appended {
-            // A transactional batch is appended only once the transaction coordinator has verified it.
-            // `deadline` isn't applied to that wait, because the verification has its own timeout.
-            if let Ok(AcceptedBatch::Transactional(admission)) = result {
-                let admitted = admission.await.unwrap_or(Err(RETRY_BATCH));
-                *result = admitted
-                    .map(AcceptedBatch::Plain)
-                    .map_err(|code| BatchRejection { message: explain(code), ..code.into() });
+    /// The waiter for the batch that is added next.
+    #[inline]
+    pub(super) fn next_waiter(&self) -> AckWaiter {
+        self.ticket.waiter(self.results.len())
+    }
+
+    #[inline]
+    pub(super) fn add_appended(&mut self, target: Target, appended: AppendedBatch) {
+        self.results.push((target, Ok(acknowledgement(appended))));
+    }
+
+    /// The batch counts as failed until `append` has yielded. `acks=0` never gets here, since it is refused
+    /// in a transaction.
+    pub(super) fn add_transactional(&mut self, target: Target, append: TransactionalAppend) {
+        self.transactional.push((self.results.len(), append));
+        self.add_rejected(target, RETRY_BATCH.into());
+    }
+
+    pub(super) fn add_rejected(&mut self, target: Target, rejection: BatchRejection) {
+        self.results.push((target, Err(failure(rejection))));
+    }
+
+    /// The code of the first batch that was rejected.
+    pub(super) fn first_error(&self) -> Option<ErrorCode> {
+        self.results.iter().find_map(|(_, result)| Some(result.as_ref().err()?.code))
+    }
+
+    /// Responds once every batch has succeeded or failed. A batch that is reported as failed may still be in
+    /// the log.
+    pub(super) fn into_pending(mut self, context: RequestContext, deadline: Instant) -> PendingResponse {
+        Box::pin(async move {
+            // `deadline` isn't applied to a transactional batch's verification, which has its own timeout.
+            for (index, append) in &mut self.transactional {
+                self.results[*index].1 = match append.await.unwrap_or(Err(RETRY_BATCH)) {
+                    Ok(appended) => Ok(acknowledgement(appended)),
+                    Err(code) => Err(failure(BatchRejection { message: explain(code), ..code.into() })),
+                };
             }
 
-            if let Ok(AcceptedBatch::Plain(ticket)) = result
-                && let Err(code) = context
-                    .connection
-                    .until(deadline, ticket.outcome())
-                    .await
-                    .unwrap_or(Err(ErrorCode::REQUEST_TIMED_OUT))
+            context.connection.until(deadline, &mut self.ticket).await;
+            self.encode(&context)
+        })
+    }
+
+    /// Encodes the response. A batch is reported as written only if its waiter has succeeded, which happens
+    /// only after the flushes that `acks` requires.
+    fn encode(&mut self, context: &RequestContext) -> ResponseAction {
+        let mut leaders = Vec::new();
+        for (index, (target, result)) in self.results.iter_mut().enumerate() {
+            if result.is_ok()
+                && let Err(code) = self.ticket.verdict(index).unwrap_or(Err(ErrorCode::REQUEST_TIMED_OUT))
             {
-                let may_last =
-                    matches!(code, ErrorCode::NOT_LEADER_OR_FOLLOWER | ErrorCode::KAFKA_STORAGE_ERROR);
-                *result = Err(BatchRejection {
-                    message: may_last.then(|| FAILED_AFTER_APPEND.into()),
-                    ..code.into()
-                });
+                *result = Err(failure_after_append(code));
+            }
+
+            if let Err(failed) = result
+                && failed.code == ErrorCode::NOT_LEADER_OR_FOLLOWER
+            {
+                failed.leader = current_leader(context, target);
+                leaders.extend(failed.leader.map(|(id, _)| id));
             }
         }
 
-        encode(&context, appended)
-    })
+        let endpoints = if leaders.is_empty() {
+            Vec::new()
+        } else {
+            leader_hints::endpoints(context, leaders.into_iter(), leader_hints::node_endpoint)
+        };
+        let throttle_time_ms = throttling::time_ms(&context.throttle, &context.header);
+        ResponseAction::Frame(encode_produce(&context.header, &self.results, throttle_time_ms, &endpoints))
+    }
 }
 
-/// Encodes the response. The caller has awaited every batch, so a batch without an error is acknowledged.
-fn encode(context: &RequestContext, appended: Vec<ProducePartitionStatus>) -> ResponseAction {
-    let mut results = Vec::<PartitionResult>::with_capacity(appended.len());
-    let mut leaders = Vec::new();
-    for ProducePartitionStatus { target, result, partition } in appended {
-        let result = match result {
-            Ok(AcceptedBatch::Plain(DelayedProduce { appended, append_time, log_start, response: None })) => {
-                Ok(Acknowledged {
-                    base_offset: appended.base_offset,
-                    append_time,
-                    log_start: log_start.max(Offset::ZERO),
-                })
-            }
-            Ok(_) => unreachable!("each batch was awaited"),
-            Err(BatchRejection { code, message, records, .. }) => {
-                let leader = match partition {
-                    Some(partition) if code == ErrorCode::NOT_LEADER_OR_FOLLOWER => {
-                        leader_hints::successor(&partition, context.me)
-                    }
-                    _ => None,
-                };
-                leaders.extend(leader.map(|(id, _)| id));
-                Err(Box::new(Failed { code, message, records, leader }))
-            }
-        };
-        results.push((target, result));
-    }
+#[inline]
+fn acknowledgement(AppendedBatch { offsets, append_time, log_start }: AppendedBatch) -> Acknowledged {
+    Acknowledged { base_offset: offsets.base_offset, append_time, log_start: log_start.max(Offset::ZERO) }
+}
 
-    let endpoints = if leaders.is_empty() {
-        Vec::new()
-    } else {
-        leader_hints::endpoints(context, leaders.into_iter(), leader_hints::node_endpoint)
+fn failure(BatchRejection { code, message, records, .. }: BatchRejection) -> Box<Failed> {
+    Box::new(Failed { code, message, records, leader: None })
+}
+
+#[cold]
+fn failure_after_append(code: ErrorCode) -> Box<Failed> {
+    let may_last = matches!(code, ErrorCode::NOT_LEADER_OR_FOLLOWER | ErrorCode::KAFKA_STORAGE_ERROR);
+    failure(BatchRejection { message: may_last.then(|| FAILED_AFTER_APPEND.into()), ..code.into() })
+}
+
+/// The other broker that leads `target`, as the local replica knows it (KIP-951).
+#[cold]
+fn current_leader(context: &RequestContext, target: &Target) -> Option<(BrokerId, LeaderEpoch)> {
+    let partition = match &target.topic {
+        Topic::Name(name) => context.table.get(name, target.partition),
+        Topic::Id(id) => context.table.get_by_id(*id, target.partition),
     };
-    let throttle_time_ms = throttling::time_ms(&context.throttle, &context.header);
-    ResponseAction::Frame(encode_produce(&context.header, &results, throttle_time_ms, &endpoints))
+    leader_hints::successor(partition?.as_ref(), context.me)
 }

@@ -29,8 +29,14 @@ pub(super) struct ProduceTransaction {
 
 impl ProduceTransaction {
     /// The request's transaction. Fails if the transactional batches have different producer ids.
-    pub(super) fn of(id: &str, batches: &[ProducePartition], version: i16) -> Result<Self, ErrorCode> {
-        let headers = batches.iter().filter_map(|batch| BatchHeader::decode(&batch.records).ok());
+    pub(super) fn of(
+        id: &str,
+        body: &[u8],
+        batches: &[ProducePartition],
+        version: i16,
+    ) -> Result<Self, ErrorCode> {
+        let headers =
+            batches.iter().filter_map(|batch| BatchHeader::decode(&body[batch.records.clone()]).ok());
         let mut producers = headers.filter(BatchHeader::is_transactional).map(|header| header.producer_id);
         let first = producers.next().unwrap_or(ProducerId::NONE);
         if producers.any(|other| other != first) {

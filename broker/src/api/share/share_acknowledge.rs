@@ -15,7 +15,7 @@ use super::requests::{self, AcknowledgeResults, AppliedAcknowledgements, Partiti
 use crate::api::admin::audit::{AuditedRequest, failure};
 use crate::api::guard::{AuthorizationResult, RequestAuthorizer};
 use crate::api::results::WithError;
-use crate::api::{EarlyExit, HandlerResult, RequestAttempt, RequestContext, leader_hints, names};
+use crate::api::{AdmissionError, HandlerResult, RequestAttempt, RequestContext, leader_hints, names};
 use crate::share_delivery::ShareRequestError;
 
 pub(crate) fn guard(
@@ -62,7 +62,7 @@ enum AcknowledgeWork {
 
 /// Begins a ShareAcknowledge. The acknowledgements are applied here and not in the returned future, which
 /// would have to wait behind an earlier ShareFetch on the same connection.
-pub(crate) fn begin(call: &RequestAttempt<'_>) -> Result<HandlerResult, EarlyExit> {
+pub(crate) fn begin(call: &RequestAttempt<'_>) -> Result<HandlerResult, AdmissionError> {
     let (request, responder) = call.admit::<ShareAcknowledgeRequest>()?;
     let context = call.context.clone();
     let arrived = Instant::now();

@@ -21,7 +21,8 @@ use crate::api::fetch::request::MAX_WAIT;
 use crate::api::guard::{AuthorizationResult, RequestAuthorizer};
 use crate::api::results::{ApiError, WithError};
 use crate::api::{
-    EarlyExit, HandlerResult, RequestAttempt, RequestContext, ResponseAction, leader_hints, names, throttling,
+    AdmissionError, HandlerResult, RequestAttempt, RequestContext, ResponseAction, leader_hints, names,
+    throttling,
 };
 use crate::config::AcquireMode;
 use crate::partition::remote_log::cold::RemoteReadError;
@@ -52,7 +53,7 @@ pub(crate) fn guard(
     requests::guard(check, request.group_id.as_ref(), request.topics.iter().map(|topic| topic.topic_id))
 }
 
-pub(crate) fn begin(call: &RequestAttempt<'_>) -> Result<HandlerResult, EarlyExit> {
+pub(crate) fn begin(call: &RequestAttempt<'_>) -> Result<HandlerResult, AdmissionError> {
     let (request, responder) = call.admit::<ShareFetchRequest>()?;
     let context = call.context.clone();
     let arrived = Instant::now();

@@ -6,6 +6,7 @@ use loggos_protocol::kafka::commit_in_place::CommitOffset;
 use loggos_protocol::kafka::messages::txn_offset_commit_response::TxnOffsetCommitResponseTopic;
 use loggos_protocol::kafka::messages::{TxnOffsetCommitRequest, TxnOffsetCommitResponse};
 use loggos_protocol::kafka::{ErrorCode, commit_topic_id};
+use loggos_registry::clock;
 
 use super::add_offsets_to_txn::deny_offsets;
 use crate::api::group::offset_commit::{ValidatedOffset, checked};
@@ -97,7 +98,13 @@ fn check_offsets(
                 leader_epoch: LeaderEpoch::new(requested.committed_leader_epoch),
                 metadata: requested.committed_metadata.as_deref().unwrap_or_default().to_owned(),
             };
-            checked(found, commit_topic_id::of(&topic.unknown_tagged_fields), &plain, metadata_max)
+            checked(
+                found,
+                commit_topic_id::of(&topic.unknown_tagged_fields),
+                &plain,
+                metadata_max,
+                clock::now(),
+            )
         })
     });
     offsets.collect()

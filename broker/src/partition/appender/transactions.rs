@@ -15,7 +15,10 @@ use loggos_registry::clock;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
-use super::{AckCondition, Acks, AppendError, Appender, DelayedProduce, code_of};
+use super::{
+    AckCondition, AckTicket, AckWaiter, Acks, AppendError, AppendParams, AppendedBatch, Appender,
+    DelayedProduce, code_of,
+};
 use crate::log::{MarkerSource, ProducerState};
 use crate::partition::ProducerOrder;
 use crate::partition::transaction_verification::VerificationGuard;
@@ -46,38 +49,48 @@ pub struct TransactionalBatch {
 /// A transactional batch that waits for its verification, or behind an earlier batch of its producer.
 pub(super) struct UnverifiedBatch {
     request: TransactionalBatch,
+    waiter: AckWaiter,
     deadline: Instant,
-    reply: oneshot::Sender<Result<DelayedProduce, ErrorCode>>,
+    reply: oneshot::Sender<Result<AppendedBatch, ErrorCode>>,
 }
 
 /// The result of trying to append a transactional batch.
 enum AppendAttempt {
-    Done(Result<DelayedProduce, ErrorCode>),
-    Verify(VerificationGuard),
+    Done(Result<AppendedBatch, ErrorCode>),
+    Verify(VerificationGuard, AckWaiter),
 }
 
 impl Appender {
     /// Appends a transactional batch, at once if its transaction is already open in this partition. A
-    /// producer's batches are appended in the order of the calls. Yields the result of [`Appender::append`],
-    /// or the error of the verification.
+    /// producer's batches are appended in the order of the calls. Yields the result of
+    /// [`Appender::append_in_order`], or the error of the verification.
     pub fn append_transactional(
         self: &Arc<Self>,
         request: TransactionalBatch,
-    ) -> oneshot::Receiver<Result<DelayedProduce, ErrorCode>> {
-        let header = request.batch.header;
+        waiter: AckWaiter,
+    ) -> oneshot::Receiver<Result<AppendedBatch, ErrorCode>> {
+        let producer = request.batch.header.producer_id;
         let (reply, result) = oneshot::channel();
-        let pending = UnverifiedBatch { request, deadline: Instant::now() + VERIFICATION_TIMEOUT, reply };
+        let deadline = Instant::now() + VERIFICATION_TIMEOUT;
 
         let mut parked = self.parked();
-        if parked.is_blocked(header.producer_id) {
-            if let Some(excess) = parked.push(header.producer_id, pending) {
+        if parked.is_blocked(producer) {
+            if let Some(excess) = parked.push(producer, UnverifiedBatch { request, waiter, deadline, reply })
+            {
                 let _ = excess.reply.send(Err(self.reject(&excess.request, RETRY_BATCH)));
             }
-        } else if let AppendAttempt::Done(result) = self.attempt(&pending.request, None) {
-            let _ = pending.reply.send(result.map_err(|code| self.reject(&pending.request, code)));
-        } else {
-            parked.block(header.producer_id);
-            tokio::spawn(Arc::clone(self).admit_in_order(pending));
+            return result;
+        }
+
+        match self.attempt(&request, None, waiter) {
+            AppendAttempt::Done(appended) => {
+                let _ = reply.send(appended.map_err(|code| self.reject(&request, code)));
+            }
+            AppendAttempt::Verify(_, waiter) => {
+                parked.block(producer);
+                let first = UnverifiedBatch { request, waiter, deadline, reply };
+                tokio::spawn(Arc::clone(self).admit_in_order(first));
+            }
         }
         result
     }
@@ -87,11 +100,11 @@ impl Appender {
     async fn admit_in_order(self: Arc<Self>, first: UnverifiedBatch) {
         let mut next = Some(first);
         let mut rejected = None;
-        while let Some(UnverifiedBatch { request, deadline, reply }) = next {
+        while let Some(UnverifiedBatch { request, waiter, deadline, reply }) = next {
             let header = &request.batch.header;
             let result = match rejected {
                 Some((epoch, code)) if epoch == header.producer_epoch => Err(code),
-                _ => timeout_at(deadline, self.admit(&request)).await.unwrap_or(Err(RETRY_BATCH)),
+                _ => timeout_at(deadline, self.admit(&request, waiter)).await.unwrap_or(Err(RETRY_BATCH)),
             };
             rejected = match &result {
                 Ok(_) => None,
@@ -109,16 +122,21 @@ impl Appender {
         }
     }
 
-    async fn admit(&self, request: &TransactionalBatch) -> Result<DelayedProduce, ErrorCode> {
+    async fn admit(
+        &self,
+        request: &TransactionalBatch,
+        mut waiter: AckWaiter,
+    ) -> Result<AppendedBatch, ErrorCode> {
         let mut verified = None;
         loop {
             let attempt = {
                 let _parked = self.parked();
-                self.attempt(request, verified)
+                self.attempt(request, verified, waiter)
             };
             match attempt {
                 AppendAttempt::Done(result) => return result,
-                AppendAttempt::Verify(guard) => {
+                AppendAttempt::Verify(guard, unused) => {
+                    waiter = unused;
                     (request.verify)().await?;
                     verified = Some(guard);
                 }
@@ -129,7 +147,12 @@ impl Appender {
     /// Appends the batch, or returns `Verify` if the transaction coordinator must verify the batch first.
     /// `verified` is the proof of an earlier verification, which counts only while still valid. The caller
     /// holds the `parked` lock, so that no marker is appended meanwhile.
-    fn attempt(&self, request: &TransactionalBatch, verified: Option<VerificationGuard>) -> AppendAttempt {
+    fn attempt(
+        &self,
+        request: &TransactionalBatch,
+        verified: Option<VerificationGuard>,
+        waiter: AckWaiter,
+    ) -> AppendAttempt {
         let header = &request.batch.header;
         let now = clock::moment();
         let epoch = match self.leader.check_writable(LeaderEpoch::NONE) {
@@ -142,7 +165,7 @@ impl Appender {
         if producers.needs_verification(header)
             && !verified.is_some_and(|guard| guard.holds(epoch, state, now))
         {
-            return AppendAttempt::Verify(VerificationGuard::new(epoch, self.log.log_end(), now));
+            return AppendAttempt::Verify(VerificationGuard::new(epoch, self.log.log_end(), now), waiter);
         }
 
         // The log accepts any first sequence from an unknown producer, but a producer in transaction version
@@ -156,7 +179,8 @@ impl Appender {
         AppendAttempt::Done(if skips {
             self.check_order(order, header, epoch).and(Err(ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER))
         } else {
-            self.append_in_epoch(Some(order), request.batch.clone(), request.acks, epoch, clock::now())
+            let params = AppendParams { acks: request.acks, now: clock::now(), moment: now };
+            self.append_in_epoch(Some(order), request.batch.clone(), &params, epoch, waiter)
                 .map_err(AppendError::code)
         })
     }
@@ -218,12 +242,17 @@ impl Appender {
         self.log.producer_store().replicated(self.replica.high_watermark());
         let appended = self.log.write_isolated(|| self.log.append_marker(marker, source, epoch, now));
         let appended = appended.map_err(|error| code_of(&error))?;
-        self.replica.progress.change(|replication| replication.appended(appended.end, clock::moment()));
 
-        self.replica.progress.waiters.appended();
-        let response = self.replica.wait(AckCondition::Committed, appended.end);
+        // The `turn` lock is still held, so a later truncation or loss of the leadership finds the waiter.
+        let ticket = AckTicket::new(1);
+        self.replica.progress.change_and_wait(appended.end, ticket.waiter(0), |replication| {
+            replication.appended(appended.end, clock::moment());
+            AckCondition::Committed
+        });
+        self.replica.progress.fetches.appended();
+        self.replica.flush_for_waiter();
         drop(turn);
 
-        Ok(DelayedProduce { appended, append_time: now, log_start: self.remote.log_start(), response })
+        Ok(DelayedProduce { appended, ticket })
     }
 }

@@ -90,7 +90,7 @@ impl RemoteLog {
         let before = self.log.log_start();
         let outcome = change();
         if self.log.log_start() != before {
-            self.replica.progress.waiters.moved();
+            self.replica.progress.fetches.moved();
         }
         outcome
     }

@@ -136,6 +136,7 @@ impl RemoteLog {
 
     /// Whether the leader of `epoch` may serve: the partition has no remote log, or the local log was
     /// verified in `epoch` to continue the remote log.
+    #[inline]
     pub(super) fn is_settled(&self, epoch: LeaderEpoch) -> bool {
         !self.has_head.load(Ordering::Acquire) || self.settled.load(Ordering::Acquire) == epoch.next().raw()
     }
@@ -152,6 +153,7 @@ impl RemoteLog {
 
     /// Whether the registry may have a head for this partition. The head is the node that says which offsets
     /// remote storage has.
+    #[inline]
     pub fn has_head(&self) -> bool {
         self.has_head.load(Ordering::Acquire)
     }
@@ -166,6 +168,7 @@ impl RemoteLog {
 
     /// The partition's head (the registry's record of which offsets remote storage has), as this replica last
     /// saw it. Always present on a tiered partition's serving leader.
+    #[inline]
     pub fn head(&self) -> Option<Head> {
         if !self.has_head() {
             return None;
@@ -188,12 +191,13 @@ impl RemoteLog {
                 if self.lost_object().is_some() {
                     self.set_obstacle(None);
                 }
-                self.replica.progress.waiters.moved();
+                self.replica.progress.fetches.moved();
             }
         }
     }
 
     /// The first offset that a consumer can read, in either tier.
+    #[inline]
     pub fn log_start(&self) -> Offset {
         // Read the local log start before `head`, which describes the remote log. Local segments are deleted
         // only after a head that covers them is known, so in this order the head is never too old for the

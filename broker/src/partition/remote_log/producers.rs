@@ -45,6 +45,7 @@ impl RemoteLog {
     /// Whether `batch` may be a producer's retry of a batch that only remote storage has, and whose producer
     /// state this leader has yet to load. A batch with a later timestamp than every remote record is no such
     /// retry.
+    #[inline]
     pub(in crate::partition) fn may_repeat_evicted(&self, batch: &BatchHeader) -> bool {
         batch.has_producer()
             && self
@@ -54,6 +55,7 @@ impl RemoteLog {
 
     /// The registry's record of the remote log (the head), if the local producer state covers only the
     /// batches from some offset on, and the remote log reaches that offset and so can supply the rest.
+    #[inline]
     fn head_with_lacking_producers(&self) -> Option<Head> {
         let from = self.log.producer_store().producers_from()?;
         self.head().filter(|head| head.end >= from)

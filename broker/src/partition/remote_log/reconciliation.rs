@@ -9,7 +9,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use loggos_protocol::batch::{self, Attributes, Batch, Limits, Marker};
+use loggos_protocol::batch::{self, Attributes, Batch, Marker};
 use loggos_protocol::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence, Timestamp};
 use loggos_registry::clock;
 use loggos_tier::heads::StoredHead;
@@ -150,7 +150,7 @@ impl RemoteLogReconciler {
         state.losses.begin_epoch();
         self.remote.settled.fetch_max(self.epoch.next().raw(), Ordering::AcqRel);
         drop(state);
-        self.replica.progress.waiters.moved();
+        self.replica.progress.fetches.moved();
     }
 
     /// Whether the local log has the remote log's last offset, in the same leader epoch. Unlike
@@ -233,7 +233,7 @@ impl RemoteLogReconciler {
             body => body?,
         };
 
-        let mut batches = batch::validate(body.batches, &Limits::replicated())
+        let mut batches = batch::validate_replicated(&body.batches)
             .map_err(|_| TierError::Corrupt(part.location.part.to_string()))?;
         let is_forked = part.location.part.topic_id != self.log.id().topic_id;
         for batch in &mut batches {

@@ -24,7 +24,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{Fuse, FusedFuture, OptionFuture};
 use loggos_client::connection::Connection;
-use loggos_protocol::batch::{self, Limits};
+use loggos_protocol::batch;
 use loggos_protocol::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::FetchResponse;
@@ -37,7 +37,7 @@ use super::fencing::IDLE_FETCH_INTERVAL;
 use super::{Partition, ReplicaManager};
 use crate::config::keys;
 use crate::dialer::{Dialer, LinkSymptom};
-use crate::log::{Log, LogError};
+use crate::log::{Log, LogError, with_one_wakeup};
 use crate::metadata::{BrokerView, ClusterView, Metadata};
 use crate::tasks;
 use assignment::{FetcherAssignment, FetcherResources};
@@ -312,8 +312,10 @@ pub fn take(parts: Vec<ReplicaFetchData>) -> Vec<(Arc<Partition>, FollowerAppend
     let mut outcomes = Vec::with_capacity(parts.len());
     let mut moved_indexes = Vec::new();
     let mut starts = Vec::new();
-    for (index, part) in parts.iter().enumerate() {
-        let outcome = take_one(part).unwrap_or_else(|error| failed(part, error));
+    // Wake the journal only after the last partition, so that all of them share a flush.
+    let taken: Vec<_> = with_one_wakeup(|| parts.iter().map(take_one).collect());
+    for (index, (part, taken)) in parts.iter().zip(taken).enumerate() {
+        let outcome = taken.unwrap_or_else(|error| failed(part, error));
 
         // Advance the log start offset to the leader's, but only if this response shows no divergence.
         let log: &Log = part.partition.log();
@@ -361,8 +363,8 @@ fn take_one(part: &ReplicaFetchData) -> Result<FollowerAppendResult, FetchError>
     }
 
     let mut outcome = FollowerAppendResult::Empty;
-    if let Some(records) = data.records.clone().filter(|records| !records.is_empty()) {
-        partition.follower.copy(&batch::validate(records, &Limits::replicated())?, *epoch, clock::now())?;
+    if let Some(records) = data.records.as_ref().filter(|records| !records.is_empty()) {
+        partition.follower.copy(&batch::validate_replicated(records)?, *epoch, clock::now())?;
         outcome = FollowerAppendResult::Appended {
             bytes: records_len(part),
             high_watermark: Offset::new(data.high_watermark),

@@ -44,6 +44,7 @@ impl ReplicationState {
 
     /// Releases the delayed `acks=1` batches if a new batch would not be delayed: a follower in the ISR makes
     /// progress again, the ISR has no followers left, or too few replicas remain for an election.
+    #[inline]
     pub fn release_delayed(&mut self) {
         let is_any_delayed = self.delayed_end > self.leader_acknowledged;
         if is_any_delayed && self.leads() && !self.is_handing_over() && !self.may_be_replaced() {

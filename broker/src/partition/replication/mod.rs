@@ -78,6 +78,8 @@ impl Default for CommitPolicy {
 pub struct CommitProgress {
     /// The high watermark. Consumers see only the offsets below it.
     pub high_watermark: Offset,
+    /// The offset below which this replica has flushed its log.
+    pub flushed_end: Offset,
     /// The offset below which delayed `acks=1` batches may be acknowledged. Such batches are delayed while no
     /// in-sync follower makes progress.
     pub released_end: Offset,
@@ -233,6 +235,7 @@ impl ReplicationState {
         &self.role
     }
 
+    #[inline]
     pub fn leads(&self) -> bool {
         self.role.leader == self.me
     }
@@ -253,6 +256,7 @@ impl ReplicationState {
 
     /// Whether this replica leads with a recovered log that may have lost its end without a trace, as on a
     /// restored disk snapshot.
+    #[inline]
     pub fn awaits_comparison(&self) -> bool {
         self.comparison != LogConfirmation::Done && self.leads() && !self.knows_high_watermark()
     }
@@ -310,9 +314,11 @@ impl ReplicationState {
     }
 
     /// The high watermark, with the conditions for acknowledging records.
+    #[inline]
     pub fn progress(&self) -> CommitProgress {
         CommitProgress {
             high_watermark: self.high_watermark,
+            flushed_end: self.own_flushed,
             released_end: self.high_watermark.max(self.leader_acknowledged.min(self.exposable())),
             enough: self.role.isr.len() >= self.min_in_sync(),
             is_resigning: self.pending.as_ref().is_some_and(|pending| pending.leader != self.me),
@@ -321,6 +327,7 @@ impl ReplicationState {
 
     /// The effective `min.insync.replicas`. A replica that is being added doesn't raise the minimum, or else
     /// reassigning a partition with few replicas would stop its writes until the copy is complete.
+    #[inline]
     fn min_in_sync(&self) -> usize {
         self.policy.min_in_sync.min(self.role.replication_factor)
     }
@@ -389,27 +396,38 @@ impl ReplicationState {
 
     /// Sets whether appended records count as flushed (`loggos.expose=appended`). The value changes over
     /// time, because the config doesn't take effect for a while after a log's creation or truncation.
-    pub const fn expose_appended(&mut self, exposes_appended: bool) {
-        self.policy.exposes_appended = exposes_appended;
+    #[inline]
+    pub fn expose_appended(&mut self, exposes_appended: bool) {
+        if exposes_appended != self.policy.exposes_appended {
+            self.set_policy(CommitPolicy { exposes_appended, ..self.policy });
+        }
     }
 
     /// Records that the local log is flushed up to `end`.
+    #[inline]
     pub fn flushed(&mut self, end: Offset) {
         self.own_flushed = self.own_flushed.max(end);
         self.advance_high_watermark();
     }
 
     /// Records that the local log now ends at `end`.
+    #[inline]
     pub fn appended(&mut self, end: Offset, now: Moment) {
-        if self.leads() {
+        if !self.followers.is_empty() {
             // A follower that had the whole log was caught up until this append. Start its lag time now,
             // however long the partition was idle.
             for known in self.followers.values_mut().filter(|known| known.flushed >= self.own_end) {
-                known.caught_up = now;
+                known.caught_up = known.caught_up.max(now);
             }
         }
+
+        let exposable = self.exposable();
         self.own_end = self.own_end.max(end);
-        self.advance_high_watermark();
+        // Usually the flush comes later, and advances the high watermark. But the journal's thread may have
+        // reported the flush before this call, and then no other event would.
+        if self.exposable() > exposable {
+            self.advance_high_watermark();
+        }
     }
 
     /// Records that the local log was truncated to `end`.
@@ -529,6 +547,7 @@ impl ReplicationState {
 
     /// The offset up to which the local log may be exposed to consumers. Capped at the log end, because a
     /// flush can be reported before its append.
+    #[inline]
     fn exposable(&self) -> Offset {
         if self.policy.exposes_appended { self.own_end } else { self.own_flushed.min(self.own_end) }
     }

@@ -57,11 +57,26 @@ fn alone_everything_flushed_is_seen_and_nothing_else() {
     replica.appended(Offset::new(12), AT);
     let held = CommitProgress {
         high_watermark: Offset::new(9),
+        flushed_end: Offset::new(7),
         released_end: Offset::new(9),
         enough: false,
         is_resigning: false,
     };
     assert_eq!(replica.progress(), held, "below the minimum nothing is committed");
+}
+
+#[test]
+fn a_flush_that_overtakes_its_append_is_committed_by_that_append() {
+    let mut replica = replica(5, 5);
+    replica.set_role(role(1, 0, &[1], 0), AT);
+
+    replica.flushed(Offset::new(9));
+    assert_eq!(replica.high_watermark(), Offset::new(5));
+
+    for end in [7, 9].map(Offset::new) {
+        replica.appended(end, AT);
+        assert_eq!(replica.high_watermark(), end);
+    }
 }
 
 #[test]

@@ -39,7 +39,8 @@ pub use moves::LogDirMove;
 /// A record timestamp further in the future than this counts as a producer's mistake.
 const CLOCK_SKEW_MS: i64 = 60 * 60 * 1000;
 
-type OfTopic = BTreeMap<PartitionId, Arc<Partition>>;
+/// This broker's replicas of one topic. A change copies the map if a request is still reading it.
+pub(crate) type TopicReplicas = Arc<BTreeMap<PartitionId, Arc<Partition>>>;
 
 /// The replica manager's state for one log directory. Each directory has its own, so that a hung disk delays
 /// only its own replicas' changes.
@@ -77,8 +78,9 @@ pub struct ReplicaManager {
     layout: Mutex<ReplicaLayout>,
     pub(crate) producer_pauses: ProducerPauses,
     pub(crate) move_requests: watch::Sender<()>,
-    topics: RwLock<HashMap<TopicId, OfTopic, ahash::RandomState>>,
-    names: RwLock<HashMap<TopicName, TopicId, ahash::RandomState>>,
+    topics: RwLock<HashMap<TopicId, TopicReplicas, ahash::RandomState>>,
+    /// Keyed by plain text, so that a request can look up a name where it lies.
+    names: RwLock<HashMap<Box<str>, (TopicName, TopicId), ahash::RandomState>>,
     configs: RwLock<Arc<BrokerConfig>>,
     epoch: watch::Sender<BrokerEpoch>,
     fencing: Arc<LeaderFencing>,
@@ -128,7 +130,8 @@ impl ReplicaManager {
     }
 
     pub fn get(&self, topic: &TopicName, partition: PartitionId) -> Option<Arc<Partition>> {
-        self.get_by_id(self.topic_id(topic)?, partition)
+        let (_, topic_id) = *self.names.read().get(topic.as_str())?;
+        self.get_by_id(topic_id, partition)
     }
 
     /// This broker's replica of a partition, by topic id.
@@ -136,13 +139,18 @@ impl ReplicaManager {
         self.topics.read().get(&topic)?.get(&partition).cloned()
     }
 
-    pub(crate) fn topic_id(&self, topic: &TopicName) -> Option<TopicId> {
-        self.names.read().get(topic).copied()
+    pub(crate) fn replicas_of(&self, topic: TopicId) -> Option<TopicReplicas> {
+        self.topics.read().get(&topic).cloned()
+    }
+
+    /// The shared name and the id of a topic with replicas on this broker.
+    pub(crate) fn find_topic(&self, name: &str) -> Option<(TopicName, TopicId)> {
+        self.names.read().get(name).cloned()
     }
 
     /// All partitions of which this broker has a replica.
     pub fn all(&self) -> Vec<Arc<Partition>> {
-        self.topics.read().values().flat_map(BTreeMap::values).cloned().collect()
+        self.topics.read().values().flat_map(|replicas| replicas.values()).cloned().collect()
     }
 
     pub fn all_in(&self, dir: &OnlineDirectory) -> Vec<Arc<Partition>> {
@@ -350,7 +358,7 @@ impl ReplicaManager {
             if partition.log().isolation().is_hung() {
                 // On a hung disk, only fail the waiting produces. The role change would wait for the hung
                 // append, and hold up the role changes in other directories.
-                partition.replica.progress.waiters.fail(ErrorCode::NOT_LEADER_OR_FOLLOWER);
+                partition.replica.progress.fail_waiters(ErrorCode::NOT_LEADER_OR_FOLLOWER);
                 continue;
             }
 

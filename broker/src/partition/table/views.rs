@@ -418,19 +418,20 @@ impl ReplicaManager {
         // Map the name to this topic id only if no newer topic has taken the name. A directory that lags
         // behind the metadata may still create a replica of a deleted topic.
         if self.view().topics.get(partition.topic()).is_none_or(|named| named.id == partition.topic_id()) {
-            self.names.write().insert(partition.topic().clone(), partition.topic_id());
+            let name = partition.topic();
+            self.names.write().insert(name.as_str().into(), (name.clone(), partition.topic_id()));
         }
-        topics.entry(partition.topic_id()).or_default().insert(partition.id(), partition);
+        Arc::make_mut(topics.entry(partition.topic_id()).or_default()).insert(partition.id(), partition);
     }
 
     pub(super) fn take(&self, id: &LogId) -> Option<Arc<Partition>> {
         let mut topics = self.topics.write();
-        let partitions = topics.get_mut(&id.topic_id)?;
+        let partitions = Arc::make_mut(topics.get_mut(&id.topic_id)?);
         let taken = partitions.remove(&id.partition);
         if partitions.is_empty() {
             topics.remove(&id.topic_id);
-            if self.topic_id(&id.topic) == Some(id.topic_id) {
-                self.names.write().remove(&id.topic);
+            if self.find_topic(id.topic.as_str()).is_some_and(|(_, named)| named == id.topic_id) {
+                self.names.write().remove(id.topic.as_str());
             }
         }
         taken

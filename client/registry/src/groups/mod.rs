@@ -25,7 +25,7 @@ mod store;
 mod topology;
 
 pub use change::GroupChange;
-pub use round::{CommitPart, RoundFailure};
+pub use round::{CommitRound, OffsetWrite, RoundFailure};
 pub use store::{GroupSession, GroupStore, SessionCall};
 
 /// Concurrent reads.

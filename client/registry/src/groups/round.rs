@@ -9,32 +9,76 @@ use loggos_protocol::registry::path;
 use super::{GroupStore, Place};
 use crate::{Op, RegistryError};
 
-/// One offset of a round of commits.
-#[derive(Clone, Debug)]
-pub struct CommitPart {
-    /// The group that commits.
-    pub group: GroupId,
-    /// The version that the group's node must have.
-    pub version: i32,
-    /// The topic partition.
-    pub place: Place,
-    /// The offset's stored value; `None` to delete it.
-    pub data: Option<Vec<u8>>,
-    /// Whether the offset has a node already.
-    pub exists: bool,
-    /// Whether the node of the offset's topic must be created first.
-    pub first_of_topic: bool,
+/// What a round does with the node of one offset.
+#[derive(Debug)]
+pub enum OffsetWrite {
+    /// Replaces the value of an offset that has a node.
+    Set(Vec<u8>),
+    /// Creates the offset's node.
+    Create {
+        /// The offset's stored value.
+        data: Vec<u8>,
+        /// Whether the node of the offset's topic must be created first.
+        is_first_of_topic: bool,
+    },
+    /// Deletes the offset's node.
+    Delete,
+}
+
+/// The offsets of one write to the registry. They are its *parts*, and are numbered in their order.
+#[derive(Debug)]
+pub struct CommitRound {
+    /// The path of each group's node, and the version that the node must have.
+    fences: BTreeMap<GroupId, (String, i32)>,
+    writes: Vec<Op>,
+    /// The indexes in `writes` that create a topic's node for the part that follows.
+    topic_creations: Vec<usize>,
 }
 
 /// Why a round wrote nothing.
 #[derive(Debug)]
 pub enum RoundFailure {
-    /// The group's node has another version.
-    Fenced(GroupId),
+    /// The group's node doesn't have this version.
+    Fenced(GroupId, i32),
     /// This part can't be written.
     Part(usize, RegistryError),
     /// The whole request failed.
     Whole(RegistryError),
+}
+
+impl CommitRound {
+    /// An empty round, with room for so many parts.
+    pub fn with_capacity(parts: usize) -> Self {
+        Self { fences: BTreeMap::new(), writes: Vec::with_capacity(parts), topic_creations: Vec::new() }
+    }
+
+    /// Adds a part. `version` is called for a group's first part, and gives the version that the group's node
+    /// must have. While that holds, only the caller writes the group's offsets, so their own versions need no
+    /// check.
+    pub fn add(
+        &mut self,
+        group: &GroupId,
+        version: impl FnOnce() -> i32,
+        (topic, partition): &Place,
+        write: OffsetWrite,
+    ) {
+        let (group_path, _) =
+            self.fences.entry(group.clone()).or_insert_with(|| (path::group(group), version()));
+        let path = path::offset_below(group_path, topic, *partition);
+
+        let write = match write {
+            OffsetWrite::Set(data) => Op::Set { path, data, version: None },
+            OffsetWrite::Create { data, is_first_of_topic } => {
+                if is_first_of_topic {
+                    self.topic_creations.push(self.writes.len());
+                    self.writes.push(Op::create(path::topic_offsets(group, topic), Vec::new()));
+                }
+                Op::create(path, data)
+            }
+            OffsetWrite::Delete => Op::Delete { path, version: None },
+        };
+        self.writes.push(write);
+    }
 }
 
 impl GroupStore {
@@ -43,44 +87,29 @@ impl GroupStore {
     /// # Errors
     /// The failure names the part that caused it.
     #[boxed]
-    pub async fn commit_round(&self, parts: &[CommitPart]) -> Result<(), RoundFailure> {
-        // All parts of a group must have the same version. While that holds, only the caller writes the
-        // group's offsets, so their own versions need no check.
-        let fences: BTreeMap<&GroupId, i32> = parts.iter().map(|part| (&part.group, part.version)).collect();
-        let mut ops: Vec<Op> = fences
-            .iter()
-            .map(|(group, version)| Op::Check { path: path::group(group), version: *version })
-            .collect();
+    pub async fn commit_round(&self, round: CommitRound) -> Result<(), RoundFailure> {
+        let CommitRound { mut fences, mut writes, topic_creations } = round;
+        let mut ops = Vec::with_capacity(fences.len() + writes.len());
+        for (path, version) in fences.values_mut() {
+            ops.push(Op::Check { path: std::mem::take(path), version: *version });
+        }
+        ops.append(&mut writes);
 
-        // The index of the part that each operation belongs to.
-        let mut part_of = vec![0; ops.len()];
-        for (at, part) in parts.iter().enumerate() {
-            let (topic, partition) = &part.place;
-            let path = path::offset(&part.group, topic, *partition);
-            if part.first_of_topic && part.data.is_some() {
-                ops.push(Op::create(path::topic_offsets(&part.group, topic), Vec::new()));
-                part_of.push(at);
-            }
-            ops.push(match (&part.data, part.exists) {
-                (Some(data), true) => Op::Set { path, data: data.clone(), version: None },
-                (Some(data), false) => Op::create(path, data.clone()),
-                (None, _) => Op::Delete { path, version: None },
-            });
-            part_of.push(at);
+        let (refused, source) = match self.session().multi(&ops).await {
+            Ok(_) => return Ok(()),
+            Err(RegistryError::Refused { part, source }) => (part, *source),
+            Err(error) => return Err(RoundFailure::Whole(error)),
+        };
+        if let Some((group, (_, version))) = fences.iter().nth(refused) {
+            return Err(RoundFailure::Fenced(group.clone(), *version));
+        }
+        if refused >= ops.len() {
+            return Err(RoundFailure::Whole(source));
         }
 
-        match self.session().multi(&ops).await {
-            Ok(_) => Ok(()),
-            Err(RegistryError::Refused { part, .. }) if part < fences.len() => {
-                let group = fences.keys().nth(part).expect("one check for each group");
-                Err(RoundFailure::Fenced((*group).clone()))
-            }
-            Err(RegistryError::Refused { part, source }) => match part_of.get(part) {
-                Some(at) => Err(RoundFailure::Part(*at, *source)),
-                None => Err(RoundFailure::Whole(*source)),
-            },
-            Err(error) => Err(RoundFailure::Whole(error)),
-        }
+        let write = refused - fences.len();
+        let earlier_creations = topic_creations.partition_point(|creation| *creation < write);
+        Err(RoundFailure::Part(write - earlier_creations, source))
     }
 
     /// Deletes a topic's node below a group's offsets, if it is empty.

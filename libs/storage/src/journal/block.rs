@@ -12,7 +12,8 @@
 
 use bytes::Bytes;
 
-use super::{Entry, Lsn};
+use super::Lsn;
+use super::entries::EncodedEntries;
 use crate::disk::DIRECT_ALIGNMENT;
 
 /// The unit that the disk writes atomically, in bytes.
@@ -24,13 +25,8 @@ const SECTOR_TEXT: usize = SECTOR - SECTOR_HEAD;
 /// Bytes of the text before its first entry.
 const TEXT_HEAD: usize = 32;
 /// Bytes in front of each entry.
-const ENTRY_HEAD: usize = 8;
+pub(super) const ENTRY_HEAD: usize = 8;
 const MAGIC: u32 = 0x4c47_4a31;
-
-/// The bytes that an entry takes of a group's text.
-pub(super) fn entry_len(entry: &Entry) -> usize {
-    ENTRY_HEAD + entry.head.len() + entry.body.len()
-}
 
 /// The bytes on disk of a group whose entries take `entries_len` bytes of text.
 pub(super) const fn disk_len(entries_len: usize) -> usize {
@@ -56,40 +52,31 @@ pub(super) struct GroupHeader {
 }
 
 /// Encodes a group at the start of `out`, which must be long enough, and returns its length on disk.
-/// `entries_len` is the sum of the entries' [`entry_len`].
 pub(super) fn encode<'a>(
     header: GroupHeader,
-    entries: impl Iterator<Item = &'a Entry> + Clone,
-    entries_len: usize,
+    entries: impl Iterator<Item = &'a EncodedEntries> + Clone,
     out: &mut [u8],
 ) -> usize {
-    debug_assert_eq!(entries.clone().map(entry_len).sum::<usize>(), entries_len, "replay reads all entries");
+    let entries_len = entries.clone().map(EncodedEntries::bytes).sum();
     let text_len = TEXT_HEAD + entries_len;
     let total = disk_len(entries_len);
     let out = &mut out[..total];
 
     let mut text = SectorWriter { out, at: SECTOR_HEAD };
-    text.put(&MAGIC.to_be_bytes());
-    text.put(&len_bytes(text_len));
     // The checksum is filled in last.
-    text.put(&[0; 4]);
-    text.put(&len_bytes(entries.clone().count()));
-    text.put(&header.previous.to_be_bytes());
-    text.put(&header.position.to_be_bytes());
+    let count = entries.clone().map(EncodedEntries::count).sum();
+    text.put([MAGIC.to_be_bytes(), len_bytes(text_len), [0; 4], len_bytes(count)].as_flattened());
+    text.put([header.previous, header.position].map(u64::to_be_bytes).as_flattened());
 
     let mut crc = crc32fast::Hasher::new();
-    for entry in entries {
-        let lengths = [len_bytes(entry.head.len()), len_bytes(entry.body.len())];
-        for part in [lengths.as_flattened(), &entry.head, &entry.body] {
-            crc.update(part);
-            text.put(part);
-        }
+    for entries in entries {
+        entries.for_each_piece(|piece| {
+            crc.update(piece);
+            text.put(piece);
+        });
     }
     text.pad();
-
-    crc.update(&header.number.to_be_bytes());
-    crc.update(&header.previous.to_be_bytes());
-    crc.update(&header.position.to_be_bytes());
+    crc.update([header.number, header.previous, header.position].map(u64::to_be_bytes).as_flattened());
 
     let out = &mut out[..total];
     for sector in out.as_chunks_mut::<SECTOR>().0 {
@@ -100,7 +87,8 @@ pub(super) fn encode<'a>(
     total
 }
 
-fn len_bytes(len: usize) -> [u8; 4] {
+#[inline]
+pub(super) fn len_bytes(len: usize) -> [u8; 4] {
     u32::try_from(len).expect("a group is smaller than a file, so than 4 GiB").to_be_bytes()
 }
 
@@ -369,21 +357,23 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
+    use crate::journal::Entry;
+
     const HEADER: GroupHeader = GroupHeader { journal_id: 7, number: 5, previous: 4, position: 8192 };
     const LAST: Lsn = Lsn { group: 4, position: 8192 };
 
     fn group(entries: &[Entry]) -> Vec<u8> {
-        let len = disk_len(entries.iter().map(entry_len).sum());
+        // Each pair of entries is an append.
+        let appends: Vec<_> = entries.chunks(2).map(EncodedEntries::of).collect();
+        let len = disk_len(EncodedEntries::of(entries).bytes());
         let mut out = vec![0xaa; len];
-        let entries_len = entries.iter().map(entry_len).sum();
-        assert_eq!(encode(HEADER, entries.iter(), entries_len, &mut out), len);
+        assert_eq!(encode(HEADER, appends.iter(), &mut out), len);
         out
     }
 
     fn entries() -> impl Strategy<Value = Vec<Entry>> {
         let bytes = |max| proptest::collection::vec(any::<u8>(), 0..max);
-        let entry =
-            (bytes(90), bytes(2000)).prop_map(|(head, body)| Entry { head: head.into(), body: body.into() });
+        let entry = (bytes(90), bytes(5000)).prop_map(|(head, body)| Entry { head, body: body.into() });
         proptest::collection::vec(entry, 0..12)
     }
 
@@ -415,7 +405,7 @@ mod tests {
             corrupt[at] ^= 1;
             let whole = matches!(decode(&corrupt, 7, LAST, 8192), Found::Group { .. });
             // Only the padding after the text may change unnoticed.
-            let text_len = TEXT_HEAD + entries.iter().map(entry_len).sum::<usize>();
+            let text_len = TEXT_HEAD + EncodedEntries::of(&entries).bytes();
             let in_padding = at / SECTOR * SECTOR_TEXT + (at % SECTOR).saturating_sub(SECTOR_HEAD) >= text_len
                 && at % SECTOR >= SECTOR_HEAD;
             prop_assert_eq!(whole, in_padding);
@@ -456,8 +446,7 @@ mod tests {
             // An earlier write at the same position was torn too.
             let earlier = group(&earlier_entries);
             let mut bytes = vec![0; 64 * SECTOR];
-            let entries_len = entries.iter().map(entry_len).sum();
-            encode(GroupHeader { number: 6, ..HEADER }, entries.iter(), entries_len, &mut bytes);
+            encode(GroupHeader { number: 6, ..HEADER }, [EncodedEntries::of(&entries)].iter(), &mut bytes);
             for (index, sector) in bytes.as_chunks_mut::<SECTOR>().0.iter_mut().enumerate() {
                 match (choices[index], sectors(&earlier).nth(index)) {
                     (0, _) => sector.fill(0),

@@ -7,7 +7,7 @@ use std::time::Duration;
 use loggos_sync::mpsc;
 
 use super::queue::{Claim, Order};
-use super::{Append, Completion, Done, Entry, Journal, JournalError, Lsn};
+use super::{Append, Done, Entry, Journal, JournalError, Lsn};
 
 impl Journal {
     /// Appends `entries` atomically, and waits until they are durable.
@@ -17,11 +17,7 @@ impl Journal {
     pub fn change(&self, entries: Vec<Entry>, claim: Claim, order: Order) -> Result<Lsn, JournalError> {
         let (sender, receiver) = mpsc::sync_channel(1);
         let done: Done = Box::new(move |result| drop(sender.send(result)));
-        let append = Append {
-            claim: Some(claim),
-            order,
-            ..self.checked_append(entries.into(), Completion::Callback(done))?
-        };
+        let append = Append { claim: Some(claim), order, ..self.checked_append(&entries, done)? };
         self.enqueue(append);
 
         if self.inline.is_some() {

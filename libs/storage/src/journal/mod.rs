@@ -9,7 +9,8 @@
 //! | `layout` | the journal's id and the size of its files |
 //! | `newest` | which file is the last, so that its loss shows |
 //! | `number` | group numbers, which say what was in flight |
-//! | `queue` | waiting appends and groups in flight; acknowledgements in order |
+//! | `queue`, `entries` | waiting appends and groups in flight; acknowledgements in order; their bytes |
+//! | `cumulative`, `wakeup` | appends that join in the queue; when an append wakes a thread |
 //! | `change` | appends that never wait for room |
 //! | `pacing`, `throttle` | how many writes the disk takes at once; slowing them as a ring fills |
 //! | `writer` | the position of each group, and its write |
@@ -25,6 +26,8 @@
 mod block;
 mod change;
 mod content;
+mod cumulative;
+mod entries;
 mod files;
 mod inline;
 mod layout;
@@ -38,6 +41,7 @@ mod resize;
 mod scrub;
 mod threads;
 mod throttle;
+mod wakeup;
 mod writer;
 
 use std::fmt;
@@ -50,12 +54,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use loggos_sync::Mutex;
 use loggos_sync::thread::{self, JoinHandle};
-use smallvec::SmallVec;
 use thiserror::Error;
 
 use crate::contention::Device;
 use crate::disk::{self, Disk};
 use crate::reserve::{Reserve, SpaceError};
+pub use cumulative::{AppendListener, AppendMark, EntrySink};
+use entries::EncodedEntries;
 use files::Files;
 use inline::Inline;
 use queue::Shared;
@@ -63,21 +68,17 @@ pub use queue::{Claim, Order};
 pub use replay::Replayed;
 use scrub::Reader;
 pub use scrub::Scrubbed;
+pub use wakeup::{wake_deferred, with_one_wakeup};
 use writer::Writer;
 
 /// An entry to append. Its head and body are stored side by side, and replayed as one piece.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Entry {
     /// The appender's prefix, for instance the body's destination.
-    pub head: EntryHead,
+    pub head: Vec<u8>,
     /// The payload, shared with the appender.
     pub body: Bytes,
 }
-
-/// The head of a log's entry fits inline, and most appends have one entry. So a small append allocates
-/// nothing, which the journal's thread would have to free.
-pub type EntryHead = SmallVec<u8, 120>;
-pub type Entries = SmallVec<Entry, 1>;
 
 /// A log sequence number: a position between two groups. Its order is that of appends, and none is ever
 /// reused.
@@ -220,35 +221,10 @@ impl JournalError {
 /// of appends, and must not block.
 pub type Done = Box<dyn FnOnce(Result<Lsn, JournalError>) + Send>;
 
-/// How far an appender has come with a cumulative append. The journal only hands this back.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct AppendMark {
-    pub end: i64,
-    pub bytes: usize,
-}
-
-/// Learns the results of an appender's cumulative appends, on one of the journal's threads. Must not block.
-pub trait AppendListener: Send + Sync {
-    /// The append with `mark` is durable, and so are all earlier ones.
-    fn durable(&self, mark: AppendMark);
-    fn failed(&self, error: JournalError);
-}
-
 /// Who learns an append's result.
 enum Completion {
     Callback(Done),
-    Cumulative(Arc<dyn AppendListener>, Option<AppendMark>),
-}
-
-impl Completion {
-    fn complete(self, result: Result<Lsn, JournalError>) {
-        match (self, result) {
-            (Self::Callback(done), result) => done(result),
-            (Self::Cumulative(listener, Some(mark)), Ok(_)) => listener.durable(mark),
-            (Self::Cumulative(_, None), Ok(_)) => {}
-            (Self::Cumulative(listener, _), Err(error)) => listener.failed(error),
-        }
-    }
+    Cumulative(cumulative::RunListeners),
 }
 
 /// What an [`Observer`] learns of each write.
@@ -274,6 +250,8 @@ pub struct Journal {
     device: Device,
     direct: bool,
     limit: usize,
+    /// The size up to which cumulative appends join.
+    run_bytes_max: usize,
     file_bytes: u64,
     /// The size that the options give a ring, in whole files.
     least_bytes: u64,
@@ -281,8 +259,7 @@ pub struct Journal {
 }
 
 struct Append {
-    entries: Entries,
-    bytes: usize,
+    entries: EncodedEntries,
     done: Completion,
     /// Set by the writer if this erasure could begin a new file.
     has_moved: Option<Arc<AtomicBool>>,
@@ -292,9 +269,33 @@ struct Append {
 }
 
 impl Append {
-    fn new(entries: Entries, done: Completion) -> Self {
-        let bytes = entries.iter().map(block::entry_len).sum();
-        Self { entries, bytes, done, has_moved: None, claim: None, order: Order::Last }
+    const fn new(entries: EncodedEntries, done: Completion) -> Self {
+        Self { entries, done, has_moved: None, claim: None, order: Order::Last }
+    }
+
+    const fn bytes(&self) -> usize {
+        self.entries.bytes()
+    }
+
+    /// Reports the result. A run of cumulative appends is returned empty, so that its memory can be reused.
+    fn complete(mut self, result: &Result<Lsn, JournalError>) -> Option<Self> {
+        let listeners = match self.done {
+            Completion::Callback(done) => {
+                done(result.clone());
+                return None;
+            }
+            Completion::Cumulative(ref mut listeners) => listeners,
+        };
+
+        while let Some((listener, mark)) = listeners.pop() {
+            match (result, mark) {
+                (Ok(_), Some(mark)) => listener.durable(mark),
+                (Ok(_), None) => {}
+                (Err(error), _) => listener.failed(error.clone()),
+            }
+        }
+        self.entries.clear();
+        Some(self)
     }
 }
 
@@ -358,12 +359,14 @@ impl Journal {
             device: Device::unknown(),
             direct: files.direct(),
             limit: block::entries_capacity(files.file_bytes()),
+            run_bytes_max: cumulative::RUN_BYTES_MAX,
             file_bytes: options.file_bytes,
             least_bytes: files::least_bytes(options),
             lacked_space: Arc::clone(&files.lacked_space),
         };
 
         let writer = Writer::new(files, options, end, reserve)?;
+        journal.run_bytes_max = journal.run_bytes_max.min(writer.group_capacity());
         if options.inline {
             journal.inline = Some(Mutex::new(Inline::new(writer)));
         } else {
@@ -415,29 +418,18 @@ impl Journal {
     /// # Errors
     /// `TooLarge`, and then `done` is not called. Every other error goes to `done`.
     pub fn append(&self, entries: Vec<Entry>, done: Done) -> Result<(), JournalError> {
-        self.enqueue(self.checked_append(entries.into(), Completion::Callback(done))?);
+        self.enqueue(self.checked_append(&entries, done)?);
         Ok(())
     }
 
-    /// Like [`Journal::append`], for an appender whose `mark` also stands for its earlier appends, as an end
-    /// offset does. Among such neighbours in one write the newest is reported first, so that it completes all
-    /// their requests together. Without a `mark`, only a failure is reported.
-    pub fn append_cumulative(
-        &self,
-        entries: Entries,
-        listener: Arc<dyn AppendListener>,
-        mark: Option<AppendMark>,
-    ) -> Result<(), JournalError> {
-        self.enqueue(self.checked_append(entries, Completion::Cumulative(listener, mark))?);
-        Ok(())
+    fn checked_append(&self, entries: &[Entry], done: Done) -> Result<Append, JournalError> {
+        self.check_length(entries.iter().map(|entry| entries::entry_len(&entry.head, &entry.body)).sum())?;
+        Ok(Append::new(EncodedEntries::of(entries), Completion::Callback(done)))
     }
 
-    fn checked_append(&self, entries: Entries, done: Completion) -> Result<Append, JournalError> {
-        let append = Append::new(entries, done);
-        if append.bytes > self.limit {
-            return Err(JournalError::TooLarge { length: append.bytes, limit: self.limit });
-        }
-        Ok(append)
+    #[inline]
+    const fn check_length(&self, length: usize) -> Result<(), JournalError> {
+        if length > self.limit { Err(JournalError::TooLarge { length, limit: self.limit }) } else { Ok(()) }
     }
 
     /// Continues in a new file. The older ones are not reused: the first write after their release removes
@@ -451,7 +443,7 @@ impl Journal {
         });
         self.enqueue(Append {
             has_moved: Some(has_moved),
-            ..Append::new(Entries::new(), Completion::Callback(done))
+            ..Append::new(EncodedEntries::default(), Completion::Callback(done))
         });
     }
 
@@ -466,19 +458,19 @@ impl Journal {
                 Err(JournalError::Closed | JournalError::NoRoom) => {}
                 Err(error) => self.shared.queue.lock().failed = Some(error.clone()),
             }
-            append.done.complete(result);
+            append.complete(&result);
             return;
         }
 
         let mut queue = self.shared.queue.lock();
         if let Some(error) = queue.end() {
             drop(queue);
-            append.done.complete(Err(error));
+            append.complete(&Err(error));
             return;
         }
 
-        queue.bytes += append.bytes;
-        self.shared.over_capacity.store(queue.bytes > self.shared.pending_bytes_max, Ordering::Relaxed);
+        let is_first = queue.awaits_wakeup();
+        queue.bytes += append.bytes();
         if append.claim.is_some() {
             // A writer that waits for room has to write or refuse the change.
             self.shared.space.notify_all();
@@ -488,13 +480,7 @@ impl Journal {
             Order::Last => queue.appends.push_back(append),
             Order::First => queue.appends.push_front(append),
         }
-
-        // Only the first append wakes a thread. A thread that leaves appends in the queue wakes the next.
-        let needs_thread = queue.appends.len() == 1 && queue.needs_thread();
-        drop(queue);
-        if needs_thread {
-            self.shared.work.notify_one();
-        }
+        wakeup::after_append(&self.shared, queue, is_first, wakeup::Urgency::Immediate);
     }
 
     /// Makes an inline journal queue its appends as any other does, so that a simulation decides when they

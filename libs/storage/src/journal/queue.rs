@@ -18,6 +18,8 @@ use super::{Append, Completion, JournalError, Lsn, Observer};
 
 /// A queue that a burst has grown shrinks to so many appends.
 const APPENDS_KEPT: usize = 1024;
+/// The most buffers of written runs that wait to be reused.
+const SPARE_RUNS_MAX: usize = 8;
 
 /// The room that a [change](super::Journal::change) may take.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,6 +60,10 @@ pub(super) struct Shared {
 #[derive(Default)]
 pub(super) struct Queue {
     pub appends: VecDeque<Append>,
+    /// Empty runs for the next cumulative appends.
+    pub spare_runs: Vec<Append>,
+    /// Whether all waiting appends have deferred their wake-up.
+    pub is_wakeup_deferred: bool,
     /// The bytes of all appends that are not acknowledged.
     pub bytes: usize,
     /// The groups that have begun and are not acknowledged, oldest first.
@@ -116,16 +122,29 @@ impl Queue {
     }
 
     /// Why the journal takes no more appends, if so.
+    #[inline]
     pub(super) fn end(&self) -> Option<JournalError> {
-        self.failed.clone().or(self.closed.then_some(JournalError::Closed))
+        match &self.failed {
+            Some(error) => Some(error.clone()),
+            None if self.closed => Some(JournalError::Closed),
+            None => None,
+        }
+    }
+
+    /// Whether no waiting append has woken a thread, so that the next append must.
+    #[inline]
+    pub(super) fn awaits_wakeup(&self) -> bool {
+        self.appends.is_empty() || self.is_wakeup_deferred
     }
 
     /// Whether a group can begin, if `depth` may be in flight.
+    #[inline]
     pub(super) fn can_begin(&self, depth: usize) -> bool {
         !self.appends.is_empty() && self.barrier.is_none() && self.in_flight.len() < depth
     }
 
     /// Whether a group can begin, and no thread would notice that by itself.
+    #[inline]
     pub(super) fn needs_thread(&self) -> bool {
         self.can_begin(self.pacing.depth()) && (!self.has_timer || self.in_flight.is_empty())
     }
@@ -142,21 +161,22 @@ impl Queue {
         let mut appends = Vec::with_capacity(self.appends.len().min(APPENDS_KEPT));
         let mut bytes = 0;
         while let Some(append) =
-            self.appends.pop_front_if(|append| bytes == 0 || bytes + append.bytes <= capacity)
+            self.appends.pop_front_if(|append| bytes == 0 || bytes + append.bytes() <= capacity)
         {
-            bytes += append.bytes;
+            bytes += append.bytes();
             appends.push(append);
             if claim.is_some() {
                 break;
             }
         }
 
+        self.is_wakeup_deferred = false;
         if self.appends.is_empty() {
             self.appends.shrink_to(APPENDS_KEPT);
         }
 
         assert!(bytes <= self.bytes, "an append is pending until it is acknowledged");
-        let is_full = self.appends.front().is_some_and(|next| bytes + next.bytes > capacity);
+        let is_full = self.appends.front().is_some_and(|next| bytes + next.bytes() > capacity);
         let in_flight = self.in_flight.len();
         let ticket = self.first_ticket + in_flight as u64;
         self.in_flight.push_back(InFlight::default());
@@ -213,8 +233,8 @@ impl Queue {
 
     /// The callback of a change only wakes its caller, so it can run under the queue's lock.
     fn refuse(&mut self, change: Append) {
-        self.bytes -= change.bytes;
-        change.done.complete(Err(JournalError::NoRoom));
+        self.bytes -= change.bytes();
+        change.complete(&Err(JournalError::NoRoom));
     }
 
     /// Undoes the last [`Queue::begin`].
@@ -259,7 +279,7 @@ impl Queue {
             self.barrier = None;
         }
         self.first_ticket += 1;
-        self.bytes -= appends.iter().map(|append| append.bytes).sum::<usize>();
+        self.bytes -= appends.iter().map(Append::bytes).sum::<usize>();
 
         if let Ok(end) = result {
             debug_assert!(end.group > self.durable_end.group, "groups are acknowledged in order");
@@ -303,18 +323,20 @@ impl Shared {
             let waiters =
                 if over_capacity { Vec::new() } else { std::mem::take(&mut queue.capacity_waiters) };
 
-            unlocked(queue, || {
-                // In each run of cumulative appends, the newest is called first.
-                for run in appends.split_mut(|append| matches!(append.done, Completion::Callback(_))) {
-                    run.reverse();
+            let mut emptied = unlocked(queue, || {
+                // Among neighbouring cumulative appends, the newest is reported first.
+                for runs in appends.split_mut(|append| matches!(append.done, Completion::Callback(_))) {
+                    runs.reverse();
                 }
-                for append in appends {
-                    append.done.complete(result.clone());
-                }
+                let emptied: Vec<_> = appends.into_iter().filter_map(|one| one.complete(&result)).collect();
                 for wake in waiters {
                     wake();
                 }
+                emptied
             });
+
+            emptied.truncate(SPARE_RUNS_MAX - queue.spare_runs.len());
+            queue.spare_runs.append(&mut emptied);
         }
         queue.is_acknowledging = false;
     }

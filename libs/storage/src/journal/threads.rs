@@ -12,7 +12,7 @@ use loggos_sync::{Instant, Mutex, MutexGuard, unlocked};
 
 use super::queue::{Group, Queue, Shared};
 use super::writer::Writer;
-use super::{JournalError, Lsn, WriteReport};
+use super::{Append, JournalError, Lsn, WriteReport};
 use crate::contention::Device;
 
 pub(super) const NAME: &str = "journal";
@@ -65,7 +65,7 @@ impl Threads<'_> {
             queue.last_begun = Some(began);
 
             // A ring that is filling delays the next group.
-            let bytes = group.appends.iter().map(|append| append.bytes).sum();
+            let bytes = group.appends.iter().map(Append::bytes).sum();
             let delay = self.shared.ring(&queue).delay(bytes);
             queue.throttled_until = if delay.is_zero() { None } else { Some(began + delay) };
 
@@ -93,10 +93,11 @@ impl Threads<'_> {
                 }
             };
 
-            self.device.note_journal_write(began.elapsed(), depth);
+            let took = began.elapsed();
+            self.device.note_journal_write(took, depth);
             if let Some(observer) = self.shared.observer.get() {
-                let entries = group.appends.iter().map(|append| append.entries.len()).sum();
-                observer(WriteReport { entries, took: began.elapsed(), is_full: group.is_full });
+                let entries = group.appends.iter().map(|append| append.entries.count()).sum();
+                observer(WriteReport { entries, took, is_full: group.is_full });
             }
             self.shared.finish(&mut queue, group, result);
         }

@@ -65,8 +65,8 @@ impl Placed {
     pub(super) fn encode(&self, appends: &[Append]) -> Result<Buffer, JournalError> {
         let mut bytes = Buffer::new(block::disk_len(self.entries_len))
             .map_err(|source| JournalError::io("write", &self.file.path, source))?;
-        let entries = appends.iter().flat_map(|append| &append.entries);
-        block::encode(self.header, entries, self.entries_len, &mut bytes);
+        let entries = appends.iter().map(|append| &append.entries);
+        block::encode(self.header, entries, &mut bytes);
         Ok(bytes)
     }
 
@@ -136,7 +136,7 @@ impl Writer {
     /// Gives `group` the next position. `None` means that the ring or the disk is full.
     pub(super) fn place(&mut self, group: &Group, released: Lsn) -> Result<Option<Placed>, JournalError> {
         let file_bytes = self.files.file_bytes() as u64;
-        let entries_len = group.appends.iter().map(|append| append.bytes).sum();
+        let entries_len = group.appends.iter().map(Append::bytes).sum();
         let len = block::disk_len(entries_len) as u64;
         assert!(len <= file_bytes, "a group fits into a file");
 

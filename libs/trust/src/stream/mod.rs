@@ -132,6 +132,18 @@ impl Stream {
         self.tcp.readable().await
     }
 
+    /// As [`Stream::readable`], and cheaper, but only one task may wait in this way.
+    ///
+    /// # Errors
+    /// The socket's.
+    #[inline]
+    pub fn poll_readable(&self, task: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if self.tls.as_ref().is_some_and(|tls| tls.lock().is_readable()) {
+            return Poll::Ready(Ok(()));
+        }
+        self.tcp.poll_read_ready(task)
+    }
+
     /// Reads without waiting; 0 at the end of the stream.
     ///
     /// # Errors

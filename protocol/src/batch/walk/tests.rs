@@ -54,8 +54,8 @@ fn with_payload(codec: Compression, payload: Vec<u8>, count: i32) -> Batch {
     batch
 }
 
-fn walked(batch: Batch, rules: &RecordRules) -> Result<Batch, BatchError> {
-    walk(batch, rules, &mut |_, fault| panic!("{fault:?}")).map(|walked| walked.batch)
+fn walked(mut batch: Batch, rules: &RecordRules) -> Result<Batch, BatchError> {
+    walk(&mut batch, rules, &mut |_, fault| panic!("{fault:?}")).map(|_| batch)
 }
 
 fn decoded(batch: &Batch) -> Result<Vec<Record>, BatchError> {

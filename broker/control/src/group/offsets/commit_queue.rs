@@ -4,8 +4,12 @@
 //! A commit completes once: when all its offsets, or later offsets that replaced them, are durable, or when
 //! one offset fails. Each queued offset refers to the group's offset cache that accepted it. A reloaded group
 //! has a new cache, so a commit from before the reload is never mistaken for a newer commit.
+//!
+//! An offset's *position* is its number among all offsets that were ever queued. The cache remembers it, so
+//! that a partition's next commit finds the offset that it replaces.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
+use std::ops::Range;
 
 use loggos_protocol::ids::GroupId;
 use loggos_protocol::kafka::ErrorCode;
@@ -38,6 +42,7 @@ pub struct QueuedOffset<S> {
     /// The offset; `None` to delete it.
     pub value: Option<OffsetRecord>,
     pub committed: S,
+    pub position: u64,
     /// The commits that wait for this offset to be written.
     pub tickets: SmallVec<OffsetCommitTicket, 2>,
 }
@@ -55,9 +60,6 @@ struct OpenCommit<R> {
 pub struct OffsetCommitQueue<S, R> {
     /// The offsets that have not been taken for a registry write yet, oldest first.
     waiting: VecDeque<QueuedOffset<S>>,
-    /// For each group and partition in `waiting`, the sequence number of its entry among all entries that
-    /// were ever queued. Subtracting `taken` gives the index in `waiting`.
-    positions: BTreeMap<(GroupId, TopicNamePartition), u64>,
     /// The total number of offsets that have been taken from `waiting` for registry writes.
     taken: u64,
     /// The commits in the order of submission, starting with the oldest that has no result yet. An entry is
@@ -69,19 +71,16 @@ pub struct OffsetCommitQueue<S, R> {
 
 impl<S, R> Default for OffsetCommitQueue<S, R> {
     fn default() -> Self {
-        Self {
-            waiting: VecDeque::new(),
-            positions: BTreeMap::new(),
-            taken: 0,
-            open: VecDeque::new(),
-            first_open: 0,
-        }
+        Self { waiting: VecDeque::new(), taken: 0, open: VecDeque::new(), first_open: 0 }
     }
 }
 
 impl<S: Clone, R> OffsetCommitQueue<S, R> {
     /// Queues a commit of at least one offset. `committed` is the group's offset cache, and `complete`
     /// returns `responder` once the commit has a result.
+    ///
+    /// `accept` gets each change, with the positions of the waiting offsets. It returns the position of the
+    /// same partition's offset if that is among them, and otherwise their end, where the change is added.
     ///
     /// # Errors
     /// If the queue is full. Nothing is queued then.
@@ -91,6 +90,7 @@ impl<S: Clone, R> OffsetCommitQueue<S, R> {
         group: &GroupId,
         committed: &S,
         changes: impl ExactSizeIterator<Item = (TopicNamePartition, Option<OffsetRecord>)>,
+        mut accept: impl FnMut(&TopicNamePartition, Option<&OffsetRecord>, Range<u64>) -> u64,
     ) -> Result<(), ErrorCode> {
         assert!(changes.len() > 0, "the caller completes an empty commit");
         // An empty queue accepts a commit of any size, or a very large commit could never succeed.
@@ -102,20 +102,22 @@ impl<S: Clone, R> OffsetCommitQueue<S, R> {
         self.open.push_back(Some(OpenCommit { remaining: changes.len(), responder }));
 
         for (partition, value) in changes {
-            let end = self.queued();
-            let committed = committed.clone();
-            let position = *self.positions.entry((group.clone(), partition.clone())).or_insert(end);
+            let position = accept(&partition, value.as_ref(), self.taken..self.queued());
             if let Some(part) = self.waiting.get_mut((position - self.taken) as usize) {
+                debug_assert_eq!((&part.group, &part.partition), (group, &partition), "a position is unique");
                 part.value = value;
-                part.committed = committed;
                 part.tickets.push(ticket);
             } else {
+                let mut tickets = SmallVec::new();
+                tickets.push(ticket);
+                let (group, committed) = (group.clone(), committed.clone());
                 self.waiting.push_back(QueuedOffset {
-                    group: group.clone(),
+                    group,
                     partition,
                     value,
                     committed,
-                    tickets: SmallVec::from_iter([ticket]),
+                    position,
+                    tickets,
                 });
             }
         }
@@ -144,13 +146,8 @@ impl<S: Clone, R> OffsetCommitQueue<S, R> {
         self.taken += count as u64;
 
         if self.waiting.is_empty() {
-            self.positions.clear();
             self.open.shrink_to(ROUND_PARTS);
             self.waiting.shrink_to(ROUND_PARTS);
-        } else {
-            for part in &round {
-                self.positions.remove(&(part.group.clone(), part.partition.clone()));
-            }
         }
         round
     }
@@ -180,7 +177,7 @@ impl<S: Clone, R> OffsetCommitQueue<S, R> {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
+    use std::collections::{BTreeMap, BTreeSet};
 
     use loggos_protocol::ids::{LeaderEpoch, Offset, PartitionId, Timestamp, TopicId, TopicName};
     use proptest::prelude::*;
@@ -196,58 +193,87 @@ mod tests {
         (TopicName::new("t"), PartitionId::new(index))
     }
 
+    /// A queue with the positions that the groups' caches would remember.
+    struct CachedQueue<S, R> {
+        queue: OffsetCommitQueue<S, R>,
+        positions: BTreeMap<(GroupId, S, TopicNamePartition), u64>,
+    }
+
+    impl<S: Clone + Ord, R> CachedQueue<S, R> {
+        fn new() -> Self {
+            Self { queue: OffsetCommitQueue::default(), positions: BTreeMap::new() }
+        }
+
+        fn submit(
+            &mut self,
+            responder: R,
+            group: &GroupId,
+            cache: &S,
+            changes: impl ExactSizeIterator<Item = (TopicNamePartition, Option<OffsetRecord>)>,
+        ) -> Result<(), ErrorCode> {
+            self.queue.submit(responder, group, cache, changes, |partition, _, waiting| {
+                let key = (group.clone(), cache.clone(), partition.clone());
+                let position = self.positions.entry(key).or_insert(waiting.end);
+                if !waiting.contains(position) {
+                    *position = waiting.end;
+                }
+                *position
+            })
+        }
+    }
+
     #[test]
     fn a_later_offset_replaces_an_earlier_one_and_completes_both() {
-        let mut commits = OffsetCommitQueue::default();
+        let mut commits = CachedQueue::new();
         let group = GroupId::new("g");
         for (ticket, offset) in [(1, 10), (2, 20)] {
             let changes = [(partition(0), at(offset))].into_iter();
             commits.submit(ticket, &group, &(), changes).expect("queued");
         }
-        let round = commits.take_round();
-        assert_eq!((round.len(), commits.queued()), (1, 1));
+        let round = commits.queue.take_round();
+        assert_eq!((round.len(), commits.queue.queued()), (1, 1));
         assert_eq!(round[0].value, at(20));
-        assert_eq!(commits.complete(&round[0].tickets, Ok(())), vec![1, 2]);
-        assert!(commits.take_round().is_empty());
+        assert_eq!(commits.queue.complete(&round[0].tickets, Ok(())), vec![1, 2]);
+        assert!(commits.queue.take_round().is_empty());
     }
 
     #[test]
     fn commits_complete_in_any_order_and_a_failed_one_only_once() {
-        let mut commits = OffsetCommitQueue::default();
+        let mut commits = CachedQueue::new();
         let group = GroupId::new("g");
         for (name, partitions) in [("wide", 0..3), ("narrow", 3..4), ("last", 4..5)] {
             let changes = partitions.map(|index| (partition(index), at(1)));
             commits.submit(name, &group, &(), changes).expect("queued");
         }
 
-        let round = commits.take_round();
-        let mut complete = |part: usize, outcome| commits.complete(&round[part].tickets, outcome);
+        let round = commits.queue.take_round();
+        let mut complete = |part: usize, outcome| commits.queue.complete(&round[part].tickets, outcome);
         assert_eq!(complete(3, Ok(())), ["narrow"]);
         assert_eq!(complete(0, Ok(())), [""; 0]);
         assert_eq!(complete(1, Err(ErrorCode::NOT_COORDINATOR)), ["wide"]);
         assert_eq!(complete(2, Ok(())), [""; 0]);
         assert_eq!(complete(4, Ok(())), ["last"]);
-        assert!(commits.open.is_empty());
+        assert!(commits.queue.open.is_empty());
     }
 
     #[test]
     fn a_commit_accepted_before_a_new_claim_keeps_its_claim() {
-        let mut commits = OffsetCommitQueue::default();
+        let mut commits = CachedQueue::new();
         let group = GroupId::new("g");
         // This broker accepts commits, loses the group, and takes it over again; "old" and "new" stand for
         // its offset caches before and after. In between, another broker accepted a later commit of partition
-        // 0, so the queued offset of that partition must still belong to the old cache.
+        // 0, so the offsets that were queued before must still belong to the old cache.
         for (ticket, claim, index) in [(1, "old", 0), (2, "old", 1), (3, "new", 1), (4, "new", 2)] {
             let changes = [(partition(index), at(10))].into_iter();
             commits.submit(ticket, &group, &claim, changes).expect("queued");
         }
-        let claims: Vec<&str> = commits.take_round().into_iter().map(|part| part.committed).collect();
-        assert_eq!(claims, ["old", "new", "new"]);
+        let claims: Vec<&str> = commits.queue.take_round().into_iter().map(|part| part.committed).collect();
+        assert_eq!(claims, ["old", "old", "new", "new"]);
     }
 
     #[test]
     fn the_queue_is_bounded_but_takes_a_single_commit_of_any_size() {
-        let mut commits = OffsetCommitQueue::default();
+        let mut commits = CachedQueue::new();
         let group = GroupId::new("g");
         let many = i32::try_from(WAITING_PARTS).expect("small") + 5;
         commits
@@ -267,12 +293,12 @@ mod tests {
             fn every_commit_completes_once_and_the_last_offset_wins(
                 steps in prop::collection::vec((0..3u8, 0..4i32, 1..700i32, any::<bool>()), 1..60)
             ) {
-                let mut commits = OffsetCommitQueue::default();
+                let mut commits = CachedQueue::new();
                 let (mut next, mut open) = (0u64, BTreeSet::new());
                 let mut last: BTreeMap<(GroupId, TopicNamePartition), i64> = BTreeMap::new();
                 let mut stored: BTreeMap<(GroupId, TopicNamePartition), i64> = BTreeMap::new();
-                let play = |commits: &mut OffsetCommitQueue<(), u64>, open: &mut BTreeSet<u64>, stored: &mut BTreeMap<_, _>, fails| {
-                    let round = commits.take_round();
+                let play = |commits: &mut CachedQueue<(), u64>, open: &mut BTreeSet<u64>, stored: &mut BTreeMap<_, _>, fails| {
+                    let round = commits.queue.take_round();
                     assert!(round.len() <= ROUND_PARTS);
                     let mut seen = BTreeSet::new();
                     for part in &round {
@@ -280,7 +306,7 @@ mod tests {
                         let offset = part.value.as_ref().expect("a commit").offset.raw();
                         stored.insert((part.group.clone(), part.partition.clone()), offset);
                         let outcome = if fails { Err(ErrorCode::NOT_COORDINATOR) } else { Ok(()) };
-                        for ticket in commits.complete(&part.tickets, outcome) {
+                        for ticket in commits.queue.complete(&part.tickets, outcome) {
                             assert!(open.remove(&ticket), "{ticket:?} completes twice");
                         }
                     }

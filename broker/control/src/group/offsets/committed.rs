@@ -2,17 +2,18 @@
 //! queued or being written. Request handlers share the cache with the task that writes the commits, which
 //! doesn't take the group's lock.
 
-use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use loggos_protocol::facts::{Commit, Pace};
-use loggos_protocol::ids::{PartitionId, TopicName, TransactionalId};
+use loggos_protocol::ids::{TopicName, TransactionalId};
 use loggos_protocol::registry::group::{OffsetRecord, TransactionKey};
 use loggos_registry::GroupFence;
 use parking_lot::Mutex;
 
+use super::slots::{AcceptedOffset, OffsetSlots};
 use crate::group::TopicNamePartition;
 use crate::group::usage_by_user::{GroupCreator, GroupUsage};
 use crate::metadata::ClusterView;
@@ -22,6 +23,8 @@ const REFRESH_AFTER_MS: i64 = 60 * 60 * 1000;
 
 /// A group's offset records, by topic partition.
 pub type OffsetsByPartition = BTreeMap<TopicNamePartition, OffsetRecord>;
+/// The offsets of one commit, which name each partition once.
+pub type OffsetList = Vec<(TopicNamePartition, OffsetRecord)>;
 
 /// Whether the offset's topic exists, and has not been recreated since the commit.
 pub(crate) fn is_current(view: &ClusterView, partition: &TopicNamePartition, record: &OffsetRecord) -> bool {
@@ -44,57 +47,16 @@ pub struct OffsetCache {
     invalid: AtomicBool,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Cache {
-    offsets: OffsetsByPartition,
-    /// Counts `offsets` towards this broker's limit of committed offsets.
+    slots: OffsetSlots,
+    /// Counts the stored offsets towards this broker's limit of committed offsets.
     holding: GroupUsage,
-    /// When each offset last changed, and how fast it advances. A record's own timestamp can't tell, because
-    /// a repeated commit of the same offset renews the timestamp.
-    progress: BTreeMap<TopicNamePartition, (Commit, Pace)>,
-    topics: BTreeSet<TopicName>,
-    /// For each partition, the latest commit that is queued but not yet written to the registry; `None` for a
-    /// deletion.
-    accepted: BTreeMap<TopicNamePartition, Option<OffsetRecord>>,
-}
-
-impl Cache {
-    fn latest(&self, partition: &TopicNamePartition) -> Option<&OffsetRecord> {
-        match self.accepted.get(partition) {
-            Some(accepted) => accepted.as_ref(),
-            None => self.offsets.get(partition),
-        }
-    }
 }
 
 /// Counts one offset of a group as queued or being written, until the guard is dropped.
 #[derive(Debug)]
 pub(crate) struct InFlightGuard(Arc<OffsetCache>);
-
-impl Cache {
-    fn commit(&self, partition: &TopicNamePartition, record: &OffsetRecord) -> Commit {
-        self.progress
-            .get(partition)
-            .map_or(Commit::new(record.offset, record.timestamp), |(commit, _)| *commit)
-    }
-
-    /// Caches a durable offset record.
-    fn store(&mut self, partition: &TopicNamePartition, new: OffsetRecord) {
-        let Some(stored) = self.offsets.get_mut(partition) else {
-            self.topics.insert(partition.0.clone());
-            self.offsets.insert(partition.clone(), new);
-            self.holding.add(1);
-            return;
-        };
-
-        let first = (Commit::new(stored.offset, stored.timestamp), Pace::default());
-        let (commit, pace) = self.progress.entry(partition.clone()).or_insert(first);
-        let before = *commit;
-        commit.update(new.offset, new.timestamp);
-        pace.update(before, *commit);
-        *stored = new;
-    }
-}
 
 impl InFlightGuard {
     pub fn new(committed: &Arc<OffsetCache>) -> Self {
@@ -134,7 +96,7 @@ impl OffsetCache {
         Self {
             fence,
             changing: Arc::default(),
-            cache: Mutex::new(Cache { offsets, holding, topics, ..Cache::default() }),
+            cache: Mutex::new(Cache { slots: OffsetSlots::new(offsets, topics), holding }),
             in_flight: AtomicUsize::new(0),
             invalid: AtomicBool::new(false),
         }
@@ -148,20 +110,25 @@ impl OffsetCache {
 
     /// The offset records that are durable in the registry.
     pub fn offsets(&self) -> OffsetsByPartition {
-        self.cache.lock().offsets.clone()
+        let cache = self.cache.lock();
+        cache.slots.iter().filter_map(|(partition, slot)| Some((partition, slot.stored.clone()?))).collect()
     }
 
     /// The durable records of these partitions.
     pub(crate) fn offsets_of(&self, partitions: &[TopicNamePartition]) -> OffsetsByPartition {
         let cache = self.cache.lock();
-        let found = partitions.iter().filter_map(|partition| cache.offsets.get_key_value(partition));
-        found.map(|(partition, record)| (partition.clone(), record.clone())).collect()
+        let found = |partition: &TopicNamePartition| {
+            Some((partition.clone(), cache.slots.stored(partition)?.clone()))
+        };
+        partitions.iter().filter_map(found).collect()
     }
 
     /// Visits each offset record that is durable in the registry.
     pub(crate) fn for_each(&self, mut visit: impl FnMut(&TopicNamePartition, &OffsetRecord)) {
-        for (partition, record) in &self.cache.lock().offsets {
-            visit(partition, record);
+        for (partition, slot) in self.cache.lock().slots.iter() {
+            if let Some(record) = &slot.stored {
+                visit(&partition, record);
+            }
         }
     }
 
@@ -171,34 +138,36 @@ impl OffsetCache {
         filter: impl Fn(&TopicNamePartition, &OffsetRecord) -> bool,
     ) -> Vec<(TopicNamePartition, Commit)> {
         let cache = self.cache.lock();
-        let offsets = cache
-            .offsets
-            .iter()
-            .filter(|(partition, record)| record.is_committed() && filter(partition, record));
-        offsets.map(|(partition, record)| (partition.clone(), cache.commit(partition, record))).collect()
+        let commits = cache.slots.iter().filter_map(|(partition, slot)| {
+            let record = slot.stored.as_ref().filter(|one| one.is_committed() && filter(&partition, one))?;
+            let first = Commit::new(record.offset, record.timestamp);
+            Some((partition, slot.progress.map_or(first, |(commit, _)| commit)))
+        });
+        commits.collect()
     }
 
     /// How fast each partition's committed offset has advanced since the group was loaded.
     pub fn paces(&self) -> Vec<(TopicNamePartition, Pace)> {
-        self.cache.lock().progress.iter().map(|(partition, (_, pace))| (partition.clone(), *pace)).collect()
+        let cache = self.cache.lock();
+        cache.slots.iter().filter_map(|(partition, slot)| Some((partition, slot.progress?.1))).collect()
     }
 
     /// The number of offset records that are durable in the registry.
     pub fn len(&self) -> usize {
-        self.cache.lock().offsets.len()
+        self.cache.lock().slots.stored_count()
     }
 
     /// Removes from a commit's `offsets` those that equal the stored offsets, and so need no write. An offset
     /// stays if its stored record is older than `REFRESH_AFTER_MS`, so that the timestamp is renewed.
-    pub(crate) fn drop_unchanged(&self, offsets: &mut OffsetsByPartition) {
+    pub(crate) fn drop_unchanged(&self, offsets: &mut OffsetList) {
         // Drop nothing while other commits are being written: the stored offsets may be about to change.
         if !self.is_idle() {
             return;
         }
 
         let cache = self.cache.lock();
-        offsets.retain(|partition, record| {
-            cache.offsets.get(partition).is_none_or(|stored| {
+        offsets.retain(|(partition, record)| {
+            cache.slots.stored(partition).is_none_or(|stored| {
                 !stored.says_the_same(record)
                     || record.timestamp.raw() - stored.timestamp.raw() > REFRESH_AFTER_MS
             })
@@ -207,45 +176,52 @@ impl OffsetCache {
 
     /// Whether the registry has a znode with the group's offset for this partition.
     pub fn contains(&self, partition: &TopicNamePartition) -> bool {
-        self.cache.lock().offsets.contains_key(partition)
+        self.cache.lock().slots.stored(partition).is_some()
     }
 
     /// Whether the registry has the group's znode for this topic, which is the parent of the znodes with the
     /// group's offsets in the topic.
     pub(crate) fn has_topic(&self, topic: &TopicName) -> bool {
-        self.cache.lock().topics.contains(topic)
+        self.cache.lock().slots.has_topic_node(topic)
     }
 
-    /// Records a commit, or with `None` a deletion, that is queued but not written yet.
-    pub fn accept(&self, partition: &TopicNamePartition, value: Option<&OffsetRecord>) {
-        self.cache.lock().accepted.insert(partition.clone(), value.cloned());
+    /// Records a commit, or with `None` a deletion, that is being queued, and returns its position in the
+    /// queue. That is the position of the partition's previous change if that is still `waiting`, and
+    /// otherwise the queue's end.
+    pub(super) fn accept(
+        &self,
+        partition: &TopicNamePartition,
+        value: Option<&OffsetRecord>,
+        waiting: Range<u64>,
+    ) -> u64 {
+        let mut cache = self.cache.lock();
+        let accepted = &mut cache.slots.get_or_insert(partition).accepted;
+        let previous = accepted.as_ref().map(|previous| previous.position);
+        let position = previous.filter(|previous| waiting.contains(previous)).unwrap_or(waiting.end);
+
+        *accepted = Some(AcceptedOffset { value: value.cloned(), position });
+        position
     }
 
     /// The offset record that a partition will have once all queued commits and deletions are written.
     pub fn latest(&self, partition: &TopicNamePartition) -> Option<OffsetRecord> {
-        self.cache.lock().latest(partition).cloned()
+        self.cache.lock().slots.latest(partition).cloned()
     }
 
     /// The partitions for which the transaction `key` has sent an offset that still awaits the transaction's
     /// end. Includes offsets that are queued and not written yet.
     pub(crate) fn pending_of(&self, key: TransactionKey) -> BTreeSet<TopicNamePartition> {
         let cache = self.cache.lock();
-        let accepted =
-            cache.accepted.iter().filter_map(|(partition, record)| Some((partition, record.as_ref()?)));
-        let found = cache
-            .offsets
-            .iter()
-            .chain(accepted)
-            .filter(|(_, record)| record.pending().iter().any(|one| one.key == key));
-        found.map(|(partition, _)| partition.clone()).collect()
+        let found = cache.slots.iter().filter(|(_, slot)| slot.pending().any(|one| one.key == key));
+        found.map(|(partition, _)| partition).collect()
     }
 
     /// The transactional ids with offsets in this group that still await their transaction's end. Includes
     /// offsets that are queued and not written yet.
     pub(crate) fn pending_transactions(&self) -> BTreeSet<TransactionalId> {
         let cache = self.cache.lock();
-        let records = cache.offsets.values().chain(cache.accepted.values().flatten());
-        records.flat_map(OffsetRecord::pending).map(|one| one.transactional_id.clone()).collect()
+        let pending = cache.slots.iter().flat_map(|(_, slot)| slot.pending());
+        pending.map(|one| one.transactional_id.clone()).collect()
     }
 
     /// The offset records that these partitions will have once all queued commits and deletions are written.
@@ -255,61 +231,51 @@ impl OffsetCache {
     ) -> OffsetsByPartition {
         let cache = self.cache.lock();
         partitions
-            .filter_map(|partition| Some((partition.clone(), cache.latest(partition)?.clone())))
+            .filter_map(|partition| Some((partition.clone(), cache.slots.latest(partition)?.clone())))
             .collect()
     }
 
     /// Whether the partition's stored record has an offset of the transaction `key` that still awaits the
     /// transaction's end.
     pub(crate) fn is_pending(&self, partition: &TopicNamePartition, key: TransactionKey) -> bool {
-        self.cache
-            .lock()
-            .offsets
-            .get(partition)
-            .is_some_and(|record| record.pending().iter().any(|one| one.key == key))
+        let cache = self.cache.lock();
+        cache.slots.stored(partition).is_some_and(|record| record.pending().iter().any(|one| one.key == key))
     }
 
     /// Whether committing `offsets` would move any partition back, below the last offset that was accepted
     /// for it.
-    pub(crate) fn would_rewind(&self, offsets: &OffsetsByPartition) -> bool {
+    pub(crate) fn would_rewind(&self, offsets: &OffsetList) -> bool {
         let cache = self.cache.lock();
         offsets.iter().any(|(partition, record)| {
-            cache.latest(partition).is_some_and(|latest| latest.last_accepted() > record.offset)
+            cache.slots.latest(partition).is_some_and(|latest| latest.last_accepted() > record.offset)
         })
     }
 
-    /// Updates the cache after a partition's commit, or with `None` its deletion, has become durable. Returns
-    /// whether a deletion has left the group without offsets in that topic.
-    pub fn written(&self, partition: &TopicNamePartition, value: Option<OffsetRecord>) -> bool {
-        let mut cache = self.cache.lock();
-        // Remove the partition's queued value only if it is the value that was just written. A different
-        // value is from a later commit, which is still to be written.
-        if let Entry::Occupied(accepted) = cache.accepted.entry(partition.clone())
-            && *accepted.get() == value
-        {
-            accepted.remove();
-        }
+    /// Updates the cache after the change at `position` in the queue has become durable: a partition's
+    /// commit, or with `None` its deletion. Returns whether a deletion has left the group without offsets in
+    /// that topic.
+    pub(super) fn written(
+        &self,
+        partition: &TopicNamePartition,
+        position: u64,
+        value: Option<OffsetRecord>,
+    ) -> bool {
+        let Cache { slots, holding } = &mut *self.cache.lock();
+        let is_deletion = value.is_none();
+        let count_before = slots.stored_count();
+        slots.written(partition, position, value);
 
-        match value {
-            Some(value) => {
-                cache.store(partition, value);
-                false
-            }
-            None => {
-                cache.progress.remove(partition);
-                if cache.offsets.remove(partition).is_some() {
-                    cache.holding.subtract(1);
-                }
-
-                let first = (partition.0.clone(), PartitionId::new(i32::MIN));
-                cache.offsets.range(first..).next().is_none_or(|((topic, _), _)| *topic != partition.0)
-            }
+        if slots.stored_count() > count_before {
+            holding.add(1);
+        } else if slots.stored_count() < count_before {
+            holding.subtract(1);
         }
+        is_deletion && !slots.has_stored_in(&partition.0)
     }
 
     /// Records that the registry node for a topic's offsets was deleted.
     pub(crate) fn dropped(&self, topic: &TopicName) {
-        self.cache.lock().topics.remove(topic);
+        self.cache.lock().slots.topic_node_deleted(topic);
     }
 
     pub fn invalidate(&self) {

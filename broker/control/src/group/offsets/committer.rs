@@ -12,7 +12,7 @@ use loggos_protocol::ids::GroupId;
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::registry::group::OffsetRecord;
 use loggos_protocol::registry::record::Record;
-use loggos_registry::{CommitPart, GroupStore, RegistryError, RoundFailure};
+use loggos_registry::{CommitRound, GroupStore, OffsetWrite, RegistryError, RoundFailure};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot, watch};
 
@@ -60,10 +60,12 @@ impl OffsetCommitter {
             return Ok(receiver);
         }
 
-        // Note each change in the group's cache as the queue takes it. `inspect` is lazy, so if the queue is
-        // full and rejects the commit, the cache stays unchanged.
-        let changes = changes.inspect(|(partition, value)| committed.accept(partition, value.as_ref()));
-        self.commits.lock().submit(sender, group, &InFlightGuard::new(committed), changes)?;
+        // The queue notes each change in the group's cache as it takes the change. So if the queue is full
+        // and rejects the commit, the cache stays unchanged.
+        let in_flight = InFlightGuard::new(committed);
+        self.commits.lock().submit(sender, group, &in_flight, changes, |partition, value, waiting| {
+            committed.accept(partition, value, waiting)
+        })?;
         self.wake.notify_one();
         Ok(receiver)
     }
@@ -123,11 +125,9 @@ impl OffsetCommitter {
                 continue;
             }
 
-            let written = wire_parts(&parts);
-            match self.store.commit_round(&written).await {
+            match self.store.commit_round(round_of(&parts)).await {
                 Ok(()) => self.on_written(parts).await,
-                Err(RoundFailure::Fenced(group)) => {
-                    let version = written.iter().find(|part| part.group == group).map(|part| part.version);
+                Err(RoundFailure::Fenced(group, version)) => {
                     // The version check of the group's znode has failed. The cause may be a rebalance on this
                     // broker, and not a takeover by another broker. So take the `changing` lock, which waits
                     // for the rebalance's write and blocks further writes of the znode until the retry is
@@ -138,8 +138,9 @@ impl OffsetCommitter {
                         frozen.insert(group.clone(), Arc::clone(&part.committed.changing).lock_owned().await);
                     }
 
-                    let is_ours =
-                        |part: &InFlight| part.group != group || part.committed.fence.version() != version;
+                    let is_ours = |part: &InFlight| {
+                        part.group != group || part.committed.fence.version() != Some(version)
+                    };
                     let (retried, fenced): (Vec<_>, Vec<_>) = parts.into_iter().partition(is_ours);
                     if !fenced.is_empty() {
                         tracing::info!(%group, "an offset commit was fenced by another claim of the group; its members must retry");
@@ -174,15 +175,15 @@ impl OffsetCommitter {
         // Deleting an offset that isn't stored needs no write, so acknowledge such deletions at once.
         let is_noop = |part: &InFlight| part.value.is_none() && !part.committed.contains(&part.partition);
         for part in parts.extract_if(.., |part| is_noop(part)) {
-            part.committed.written(&part.partition, None);
+            part.committed.written(&part.partition, part.position, None);
             self.respond(&part.tickets, Ok(()));
         }
     }
 
     async fn on_written(&self, parts: Vec<InFlight>) {
         let mut written = Vec::with_capacity(parts.len());
-        for QueuedOffset { group, partition, value, committed, tickets } in parts {
-            if committed.written(&partition, value) {
+        for QueuedOffset { group, partition, value, committed, position, tickets } in parts {
+            if committed.written(&partition, position, value) {
                 match self.store.drop_offsets_topic(&group, &partition.0).await {
                     Ok(()) => committed.dropped(&partition.0),
                     Err(RegistryError::NotEmpty) => {}
@@ -192,7 +193,7 @@ impl OffsetCommitter {
                     }
                 }
             }
-            written.extend(tickets);
+            written.extend_from_slice(&tickets);
         }
 
         // Respond only now that the loop has dropped each offset's `InFlightGuard`. Otherwise a client's next
@@ -218,31 +219,24 @@ impl OffsetCommitter {
     }
 }
 
-/// Converts a batch of queued offsets to registry writes. Each write says whether the offset's znode and its
-/// parent exist already, or must be created.
-fn wire_parts(parts: &[InFlight]) -> Vec<CommitPart> {
+/// Converts a batch of queued offsets to registry writes, which create the znodes that don't exist yet.
+fn round_of(parts: &[InFlight]) -> CommitRound {
+    let mut round = CommitRound::with_capacity(parts.len());
     let mut created_topics = BTreeSet::new();
-    // Read the cached version of each group's znode only once. All writes of a group are then conditional on
-    // the same version, even if a rebalance changes it meanwhile.
-    let mut versions: BTreeMap<&GroupId, i32> = BTreeMap::new();
-    let wire = parts.iter().map(|part| {
-        let group = &part.group;
-        let topic = &part.partition.0;
-        let committed = &part.committed;
+    for QueuedOffset { group, partition, value, committed, .. } in parts {
+        let write = match value {
+            None => OffsetWrite::Delete,
+            Some(record) if committed.contains(partition) => OffsetWrite::Set(record.to_bytes()),
+            Some(record) => {
+                let topic = &partition.0;
+                let is_first_of_topic = !committed.has_topic(topic) && created_topics.insert((group, topic));
+                OffsetWrite::Create { data: record.to_bytes(), is_first_of_topic }
+            }
+        };
+
         // The version is never `None` here: `drop_invalid` has removed the offsets of groups without a znode,
         // and a group with commits in flight is not deleted.
-        let version = *versions.entry(group).or_insert_with(|| committed.fence.version().unwrap_or_default());
-        let exists = committed.contains(&part.partition);
-        let first_of_topic =
-            !exists && !committed.has_topic(topic) && created_topics.insert((group.clone(), topic.clone()));
-        CommitPart {
-            group: group.clone(),
-            version,
-            place: part.partition.clone(),
-            data: part.value.as_ref().map(Record::to_bytes),
-            exists,
-            first_of_topic,
-        }
-    });
-    wire.collect()
+        round.add(group, || committed.fence.version().unwrap_or_default(), partition, write);
+    }
+    round
 }

@@ -3,7 +3,7 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | `committed` | the offsets of one group |
+//! | `committed`, `slots` | the offsets of one group; what is known of each partition |
 //! | `guards` | defences against late transactional commits |
 //! | `commit_queue` | commits of many groups, gathered for one write |
 //! | `committer` | the task that writes a round at a time |
@@ -19,4 +19,5 @@ pub(super) mod connection;
 pub(super) mod former;
 pub(super) mod guards;
 pub(super) mod resets;
+mod slots;
 pub(super) mod standalone_consumers;

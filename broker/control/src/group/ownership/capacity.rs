@@ -9,7 +9,7 @@ use loggos_protocol::internal::COPIED_PREFIX;
 use loggos_protocol::kafka::ErrorCode;
 
 use super::group_coordinator::{Group, GroupCoordinator};
-use crate::group::offsets::committed::OffsetsByPartition;
+use crate::group::offsets::committed::OffsetList;
 use crate::group::usage_by_user::{GroupCreator, UsageByUser};
 
 loggos_metrics::declare! {
@@ -123,10 +123,10 @@ impl GroupCoordinator {
         &self,
         id: &GroupId,
         group: &Group,
-        changed: &OffsetsByPartition,
+        changed: &OffsetList,
     ) -> Result<(), ErrorCode> {
         let full = ErrorCode::INVALID_COMMIT_OFFSET_SIZE;
-        let added = changed.keys().filter(|partition| !group.committed.contains(partition)).count();
+        let added = changed.iter().filter(|(partition, _)| !group.committed.contains(partition)).count();
         if added == 0 {
             return Ok(());
         }

@@ -22,7 +22,7 @@ use crate::group::TopicNamePartition;
 use crate::group::classic::state::ClassicPhase;
 use crate::group::event::CallingMember;
 use crate::group::member_run;
-use crate::group::offsets::committed::{OffsetCache, OffsetsByPartition, is_current};
+use crate::group::offsets::committed::{OffsetCache, OffsetList, OffsetsByPartition, is_current};
 use crate::group::offsets::connection::{ClientConnection, CommittingClient};
 use crate::group::offsets::former::{self, OffsetChangeCause};
 use crate::group::record::{CONSUMER, GroupRecordChange, Kind};
@@ -72,7 +72,7 @@ impl GroupCoordinator {
         client: CommittingClient,
         offsets: OffsetsByPartition,
     ) -> Result<RejectedPartitions, ErrorCode> {
-        self.accept_commit(id, caller, false, client, offsets).await?.durable().await
+        self.accept_commit(id, caller, false, client, offsets.into_iter().collect()).await?.durable().await
     }
 
     /// The first half of [`GroupCoordinator::commit`]: validates and queues the commit, without waiting for
@@ -84,7 +84,7 @@ impl GroupCoordinator {
         caller: &CallingMember,
         has_member_epochs: bool,
         client: CommittingClient,
-        offsets: OffsetsByPartition,
+        offsets: OffsetList,
     ) -> Result<AcceptedCommit, ErrorCode> {
         let CommittingClient { user, connection } = client;
         let mut rejected = RejectedPartitions::new();
@@ -122,9 +122,9 @@ impl GroupCoordinator {
         id: &GroupId,
         mut group: LockedGroup,
         caller: &CallingMember,
-        mut offsets: OffsetsByPartition,
+        mut offsets: OffsetList,
         rejected: &mut RejectedPartitions,
-    ) -> Result<(LockedGroup, OffsetsByPartition), ErrorCode> {
+    ) -> Result<(LockedGroup, OffsetList), ErrorCode> {
         if is_member_of_missing(&group, caller) {
             return Err(ErrorCode::ILLEGAL_GENERATION);
         }
@@ -132,7 +132,7 @@ impl GroupCoordinator {
         match group.machine.may_commit(Instant::now(), caller) {
             ErrorCode::STALE_MEMBER_EPOCH => {
                 let reassigned =
-                    offsets.extract_if(.., |partition, _| !group.machine.has_held(caller, partition));
+                    offsets.extract_if(.., |(partition, _)| !group.machine.has_held(caller, partition));
                 for (partition, record) in reassigned {
                     if !self.drops_repeat_in_pause(&group, &partition, record.offset) {
                         rejected.insert(partition, ErrorCode::STALE_MEMBER_EPOCH);
@@ -170,7 +170,7 @@ impl GroupCoordinator {
         id: &GroupId,
         reset: Reset,
         client: CommittingClient,
-        offsets: OffsetsByPartition,
+        offsets: OffsetList,
     ) -> Result<AcceptedCommit, ErrorCode> {
         let CommittingClient { user, connection } = client;
         // Delay the reset briefly, and drop it if its connection closes. A reset that its client has given up
@@ -199,7 +199,7 @@ impl GroupCoordinator {
         }
         log_replaced(id, OffsetChangeCause::Reset, &group.committed, &offsets);
         if reset.pause.is_some() {
-            for partition in offsets.keys() {
+            for (partition, _) in &offsets {
                 let former = self.stored_offset(&group, partition);
                 group.resets.note_reset(partition.clone(), former);
             }
@@ -217,9 +217,9 @@ impl GroupCoordinator {
         id: &GroupId,
         group: LockedGroup,
         user: &GroupCreator,
-        mut offsets: OffsetsByPartition,
+        mut offsets: OffsetList,
     ) -> Result<AcceptedCommit, ErrorCode> {
-        offsets.retain(|partition, record| {
+        offsets.retain(|(partition, record)| {
             let is_pending = group.committed.latest(partition).is_some_and(|one| !one.pending().is_empty());
             !is_pending && self.stored_offset(&group, partition) < Some(record.offset)
         });
@@ -234,12 +234,12 @@ impl GroupCoordinator {
         id: &GroupId,
         mut group: LockedGroup,
         user: &GroupCreator,
-        mut changed: OffsetsByPartition,
+        mut changed: OffsetList,
         mut rejected: RejectedPartitions,
     ) -> Result<AcceptedCommit, ErrorCode> {
         group.note_creator(user);
         if let Err(code) = self.check_room_for_offsets(id, &group, &changed) {
-            let new = changed.extract_if(.., |partition, _| !group.committed.contains(partition));
+            let new = changed.extract_if(.., |(partition, _)| !group.committed.contains(partition));
             rejected.extend(new.map(|(partition, _)| (partition, code)));
         }
         if changed.is_empty() {
@@ -260,12 +260,13 @@ impl GroupCoordinator {
         &self,
         id: &GroupId,
         connection: &ClientConnection,
-        offsets: OffsetsByPartition,
+        offsets: OffsetList,
     ) -> Result<(), ErrorCode> {
         if !connection.stays_open().await {
             return Err(ErrorCode::REQUEST_TIMED_OUT);
         }
 
+        let offsets = OffsetsByPartition::from_iter(offsets);
         self.log_member_run(id, OffsetChangeCause::Reset, |partition| offsets.contains_key(partition))
             .await?;
 
@@ -547,9 +548,12 @@ pub(crate) fn expired(group: &LockedGroup, oldest: Timestamp) -> BTreeSet<TopicN
 
 /// Logs the current offsets of the partitions in `new`, so that an operator can restore them. Logs nothing if
 /// committing `new` changes none of them.
-fn log_replaced(id: &GroupId, cause: OffsetChangeCause, committed: &OffsetCache, new: &OffsetsByPartition) {
-    let before = committed.latest_of(new.keys());
-    if before.iter().any(|(partition, record)| new[partition].offset != record.offset) {
+fn log_replaced(id: &GroupId, cause: OffsetChangeCause, committed: &OffsetCache, new: &OffsetList) {
+    let before = committed.latest_of(new.iter().map(|(partition, _)| partition));
+    if new
+        .iter()
+        .any(|(partition, record)| before.get(partition).is_some_and(|old| old.offset != record.offset))
+    {
         former::log_records(id, cause, before);
     }
 }

@@ -17,7 +17,7 @@ use loggos_registry::{RegistryError, clock};
 use super::group_coordinator::{Group, GroupCoordinator};
 use crate::group::TopicNamePartition;
 use crate::group::event::{CallingMember, GroupEvent};
-use crate::group::offsets::committed::{OffsetsByPartition, is_current};
+use crate::group::offsets::committed::{OffsetList, is_current};
 use crate::group::offsets::resets::{CommitSender, MemberCommit};
 use crate::group::pause::PauseObstacle;
 use crate::group::record::HeadRecord;
@@ -87,12 +87,7 @@ impl GroupCoordinator {
     /// Filters a member's non-transactional commit: removes from `offsets` the stale positions that would
     /// undo an offset reset made while the group was paused. The removed offsets are still acknowledged;
     /// `offsets::resets` says why that is safe.
-    pub(super) fn drop_outdated(
-        &self,
-        group: &mut Group,
-        caller: &CallingMember,
-        offsets: &mut OffsetsByPartition,
-    ) {
+    pub(super) fn drop_outdated(&self, group: &mut Group, caller: &CallingMember, offsets: &mut OffsetList) {
         if group.resets.is_empty() || caller.generation.raw() < 0 {
             return;
         }
@@ -102,12 +97,12 @@ impl GroupCoordinator {
         // Find the partitions that this member owns. That means parsing a classic group's assignments, so do
         // it only if it matters: if one of the partitions was reset, and its owner has yet to fetch the new
         // offset.
-        let is_guarded = offsets.keys().any(|partition| group.resets.awaits_fetch(partition));
+        let is_guarded = offsets.iter().any(|(partition, _)| group.resets.awaits_fetch(partition));
         let owned =
             if is_guarded { group.machine.owners_among([member].into_iter()) } else { BTreeMap::new() };
 
         let at = Instant::now();
-        offsets.retain(|partition, record| {
+        offsets.retain(|(partition, record)| {
             // A partition without a committed offset has no reset to protect, so keep its commit.
             let Some(stored) = self.stored_offset(group, partition) else { return true };
 

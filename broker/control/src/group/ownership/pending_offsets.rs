@@ -18,7 +18,7 @@ use super::group_coordinator::{GroupCoordinator, LockedGroup};
 use super::offset_requests::is_member_of_missing;
 use crate::group::TopicNamePartition;
 use crate::group::event::CallingMember;
-use crate::group::offsets::committed::OffsetsByPartition;
+use crate::group::offsets::committed::{OffsetList, OffsetsByPartition};
 use crate::group::offsets::connection::CommittingClient;
 use crate::group::offsets::guards::CommitGuard;
 use crate::group::record::Kind;
@@ -81,6 +81,7 @@ impl GroupCoordinator {
             client: CommittingClient { connection, .. },
             epoch_per_transaction,
         } = commit;
+        let offsets = OffsetList::from_iter(offsets);
 
         let mut group = self.lock_group(id).await?;
 
@@ -191,7 +192,7 @@ impl GroupCoordinator {
 fn check_member(
     group: &mut LockedGroup,
     caller: &CallingMember,
-    offsets: &OffsetsByPartition,
+    offsets: &OffsetList,
 ) -> Result<(), ErrorCode> {
     if caller.generation.raw() < 0 && caller.member.as_str().is_empty() && caller.instance.is_none() {
         return Ok(());
@@ -200,7 +201,7 @@ fn check_member(
     match group.machine.may_commit(Instant::now(), caller) {
         ErrorCode::REBALANCE_IN_PROGRESS => Ok(()),
         ErrorCode::STALE_MEMBER_EPOCH
-            if offsets.keys().all(|partition| group.machine.has_held(caller, partition)) =>
+            if offsets.iter().all(|(partition, _)| group.machine.has_held(caller, partition)) =>
         {
             Ok(())
         }

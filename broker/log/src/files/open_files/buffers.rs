@@ -16,8 +16,9 @@ use loggos_sync::Mutex;
 use super::{OpenFiles, SegmentFile};
 use crate::LogError;
 
-/// The memory for all write buffers of a log directory. Segments that get none write each batch at once.
-const POOL_BYTES: usize = 1536 << 10;
+/// The most memory for the write buffers of a log directory. A busy segment takes up to 64 KiB of it, and
+/// segments that get none write each batch at once.
+const POOL_BYTES: usize = 4 << 20;
 
 /// The write buffers of a log directory.
 pub(super) struct WriteBuffers {
@@ -62,6 +63,7 @@ impl SegmentFile {
     /// Copies an append, given as consecutive `parts`, into the write buffer of the open `file`. A full
     /// buffer is first written to the file. Returns false if no buffer can take the append, so that the
     /// caller has to write it directly.
+    #[inline]
     pub(crate) fn buffer(self: &Arc<Self>, file: &WriteBehind, parts: &[&[u8]]) -> io::Result<bool> {
         let WriteBuffers { pool, holders } = &self.files.buffers;
         let mut is_buffered = file.try_buffer(parts, self.len(), pool);

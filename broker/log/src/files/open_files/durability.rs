@@ -41,6 +41,7 @@ impl SegmentFile {
     }
 
     /// Notes that an append has extended the file to `len` bytes.
+    #[inline]
     pub(crate) fn appended(&self, len: u64) {
         debug_assert!(len > self.len(), "an append extends the file");
         self.len.store(len, Ordering::Release);
@@ -179,6 +180,7 @@ impl SegmentFile {
 
     /// Fails if an earlier write or sync of this file has failed, unless the lost bytes have been written
     /// again.
+    #[inline]
     pub(crate) fn check(&self) -> io::Result<()> {
         if self.broken.load(Ordering::Acquire) {
             return Err(io::Error::other("an earlier sync of it failed"));

@@ -20,6 +20,7 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use loggos_storage::contention::Device;
 use loggos_storage::disk::{Disk, DiskFile, OpenMode, is_out_of_descriptors};
+use loggos_storage::journal;
 use loggos_storage::write_behind::WriteBehind;
 use loggos_sync::Mutex;
 
@@ -102,6 +103,9 @@ impl OpenFiles {
     /// Runs `work`, which waits for the disk. The caller may be an async network thread, so the work goes
     /// through the `RunBlocking` hook, if set, which keeps the thread's other tasks running.
     pub(crate) fn blocking<T>(&self, work: impl FnOnce() -> T) -> T {
+        // The batches that this thread has appended before mustn't wait for this disk to be flushed.
+        journal::wake_deferred();
+
         let Some(run) = self.run_blocking.get() else { return work() };
         let _blocked = self.isolation.count_blocked();
         let mut work = Some(work);
@@ -205,13 +209,16 @@ impl SegmentFile {
         self.files.disk()
     }
 
+    #[inline]
     pub(crate) fn len(&self) -> u64 {
         self.len.load(Ordering::Acquire)
     }
 
     /// Opens the file for reading. The file stays open as long as the caller keeps the handle.
+    #[inline]
     pub(crate) fn open(self: &Arc<Self>) -> io::Result<Arc<WriteBehind>> {
-        self.open_as(OpenMode::default())
+        self.used.store(true, Ordering::Relaxed);
+        self.if_open().map_or_else(|| self.open_as(OpenMode::default()), Ok)
     }
 
     /// As [`SegmentFile::open`], for a caller that may be an async network thread: if the file has to be
@@ -223,6 +230,7 @@ impl SegmentFile {
 
     /// Opens the file for writing. The caller must keep the handle until it has recorded its write, as with
     /// `appended`. Otherwise the file could be closed as if it had no unsynced bytes.
+    #[inline]
     pub(crate) fn open_to_write(self: &Arc<Self>) -> io::Result<Arc<WriteBehind>> {
         self.open_unshared(self.len())
     }
@@ -240,10 +248,6 @@ impl SegmentFile {
 
     fn open_as(self: &Arc<Self>, mode: OpenMode) -> io::Result<Arc<WriteBehind>> {
         self.used.store(true, Ordering::Relaxed);
-        if let Some(file) = self.if_open() {
-            return Ok(file);
-        }
-
         self.files.close_down_to(self.files.limit() - 1);
         let mut slot = self.slot.lock();
         if let Some(file) = &*slot {
@@ -268,6 +272,7 @@ impl SegmentFile {
         Ok(opened)
     }
 
+    #[inline]
     fn if_open(&self) -> Option<Arc<WriteBehind>> {
         self.slot.lock().clone()
     }

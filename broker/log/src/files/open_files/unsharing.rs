@@ -18,6 +18,7 @@ const COPY_BYTES: u64 = 1 << 20;
 impl SegmentFile {
     /// Opens the file for writing. A file that is shared with Kafka (a second hard link, or another owner) is
     /// first replaced by a copy of its first `len` bytes.
+    #[inline]
     pub(super) fn open_unshared(self: &Arc<Self>, len: u64) -> io::Result<Arc<WriteBehind>> {
         let file = self.open()?;
         if self.is_shared() { self.files.blocking(|| self.unshare(&file, len)) } else { Ok(file) }
@@ -25,6 +26,7 @@ impl SegmentFile {
 
     /// Whether the file had a second hard link or another owner when it was last opened, and so is open
     /// read-only.
+    #[inline]
     pub(crate) fn is_shared(&self) -> bool {
         self.is_shared.load(Ordering::Acquire)
     }

@@ -56,7 +56,7 @@ impl CacheJob {
                 let has_news = !matches!(result, Err(DownloadFailure::Store | DownloadFailure::Disk));
                 cold.with_cache(|cache| cache.finish(&key, attempt, result, clock::moment()));
                 if has_news && let Some(partition) = partition {
-                    partition.replica.progress.waiters.moved();
+                    partition.replica.progress.fetches.moved();
                 }
                 downloaded
             }
