@@ -3,6 +3,9 @@
 //!
 //! `cargo bench -p loggos-benches --bench per_core -- --runs 3 kafka loggos loggos-unflushed`
 //!
+//! With `--instructions`, it counts the broker's instructions for each request instead, which shows a
+//! regression of a few percent on a busy machine: `--instructions --runs 1 baseline loggos`.
+//!
 //! `LOGGOS_BINARY` and `LOGGOS_BASELINE_BINARY` name the servers.
 
 #![expect(
@@ -19,15 +22,17 @@ use std::time::Instant;
 
 use clap::{Parser, ValueEnum};
 use loggos_benches::bare::{Requests, on_threads};
-use loggos_benches::broker::{Broker, Kind};
+use loggos_benches::broker::{Broker, Extra, Kind};
 use loggos_benches::load::{self, Shape};
 use loggos_benches::member::{self, Failure};
 use loggos_benches::table::{Figures, side_by_side};
-use loggos_benches::{bare_consumer, kernel};
+use loggos_benches::{bare_consumer, callgrind, kernel};
 
 /// The passes of a load before the one that is measured. A JVM compiles its hot code meanwhile.
 const WARM_UP_PASSES: usize = 1;
 const KAFKA_WARM_UP_PASSES: usize = 3;
+/// Under callgrind, a pass has this many times fewer requests.
+const COUNTED_DIVISOR: usize = 20;
 /// The connections of the loads with batches, and the Produce requests in flight on each, as Java allows.
 const CONNECTIONS: usize = 4;
 const IN_FLIGHT: usize = 5;
@@ -46,8 +51,13 @@ enum Load {
     /// The same for 64 partitions
     #[value(name = "64-partitions")]
     ManyPartitions,
+    /// 64 producers with producer ids, for one partition
+    #[value(name = "64-idempotent-producers")]
+    ManyIdempotentProducers,
     /// Requests with 100 partitions of five records of 100 B
     WideRequests,
+    /// The same with producer ids
+    IdempotentWideRequests,
     /// Requests with one batch of 16 kB, for 12 partitions
     #[value(name = "batches-16k")]
     Batches,
@@ -69,8 +79,11 @@ impl Load {
     const fn connections(self) -> usize {
         match self {
             Self::OneProducer | Self::OneCommitter => 1,
-            Self::ManyProducers | Self::ManyPartitions | Self::ManyCommitters => 64,
-            Self::WideRequests | Self::Batches | Self::Fetch => CONNECTIONS,
+            Self::ManyProducers
+            | Self::ManyPartitions
+            | Self::ManyIdempotentProducers
+            | Self::ManyCommitters => 64,
+            Self::WideRequests | Self::IdempotentWideRequests | Self::Batches | Self::Fetch => CONNECTIONS,
         }
     }
 
@@ -78,8 +91,8 @@ impl Load {
     const fn requests_per_connection(self) -> usize {
         match self {
             Self::OneProducer => 6_000,
-            Self::ManyProducers | Self::ManyPartitions => 1_500,
-            Self::WideRequests | Self::ManyCommitters => 1_000,
+            Self::ManyProducers | Self::ManyPartitions | Self::ManyIdempotentProducers => 1_500,
+            Self::WideRequests | Self::IdempotentWideRequests | Self::ManyCommitters => 1_000,
             Self::Batches | Self::Fetch => 10_000,
             Self::OneCommitter => 4_000,
         }
@@ -87,9 +100,10 @@ impl Load {
 
     fn shape(self) -> Shape {
         let (partitions, record_bytes) = match self {
-            Self::OneProducer | Self::ManyProducers | Self::OneCommitter | Self::ManyCommitters => (1, 200),
+            Self::OneProducer | Self::ManyProducers | Self::ManyIdempotentProducers => (1, 200),
+            Self::OneCommitter | Self::ManyCommitters => (1, 200),
             Self::ManyPartitions => (64, 200),
-            Self::WideRequests => (100, 100),
+            Self::WideRequests | Self::IdempotentWideRequests => (100, 100),
             Self::Batches | Self::Fetch => (12, 1024),
         };
         Shape { topic: self.name(), partitions, record_bytes, linger_ms: 0 }
@@ -110,6 +124,9 @@ struct Options {
     /// The requests of each pass, in percent of the usual number
     #[arg(long, default_value = "100")]
     percent: NonZeroUsize,
+    /// Count instructions under callgrind, instead of timing; Loggos only
+    #[arg(long)]
+    instructions: bool,
     /// Where Kafka's jars are
     #[arg(long, env = "LOGGOS_PEERS", default_value = "target/peers")]
     peers: PathBuf,
@@ -134,21 +151,58 @@ fn main() -> Result<(), Failure> {
     let mut columns = vec![Figures::default(); options.kinds.len()];
 
     for run in 1..=options.runs {
-        let mut costs_of_first = None;
-        for (kind, figures) in options.kinds.iter().zip(&mut columns) {
-            eprintln!("run {run} of {}: {}", options.runs, kind.name());
-            let costs = measure_loads(kind, &options)?;
-
-            let references = costs_of_first.get_or_insert_with(|| costs.clone());
-            for ((load, cost), reference) in options.only.iter().zip(&costs).zip(references) {
-                note_cost(figures, &load.name(), cost, reference);
-            }
+        eprintln!("run {run} of {}", options.runs);
+        if options.instructions {
+            count_run(&options, &mut columns)?;
+        } else {
+            time_run(&options, &mut columns)?;
         }
     }
 
     let names: Vec<&str> = options.kinds.iter().map(Kind::name).collect();
     println!("{}", side_by_side(&names, &columns));
     Ok(())
+}
+
+fn time_run(options: &Options, columns: &mut [Figures]) -> Result<(), Failure> {
+    let mut costs_of_first = None;
+    for (kind, figures) in options.kinds.iter().zip(columns) {
+        let costs = measure_loads(kind, options)?;
+
+        let references = costs_of_first.get_or_insert_with(|| costs.clone());
+        for ((load, cost), reference) in options.only.iter().zip(&costs).zip(references) {
+            note_cost(figures, &load.name(), cost, reference);
+        }
+    }
+    Ok(())
+}
+
+fn count_run(options: &Options, columns: &mut [Figures]) -> Result<(), Failure> {
+    if options.kinds.iter().any(Kind::is_kafka) {
+        return Err("--instructions can't count Kafka; name the brokers, such as `baseline loggos`".into());
+    }
+
+    for load in &options.only {
+        let mut count_of_first = None;
+        for (kind, figures) in options.kinds.iter().zip(&mut *columns) {
+            let count = instructions_per_request(kind, *load, options)?;
+            let reference = *count_of_first.get_or_insert(count);
+            figures.note(format!("{}: instructions per request", load.name()), count);
+            figures.note(format!("{}: ratio of instructions", load.name()), count / reference);
+        }
+    }
+    Ok(())
+}
+
+fn instructions_per_request(kind: &Kind, load: Load, options: &Options) -> Result<f64, Failure> {
+    let broker = Broker::start_with(kind, &options.peers, Extra { is_counted: true, ..Extra::default() })?;
+    let per_connection =
+        (load.requests_per_connection() * options.percent.get() / 100).div_ceil(COUNTED_DIVISOR);
+    let pass = prepare(&broker.bootstrap, load, per_connection)?;
+    pass()?;
+
+    let instructions = callgrind::instructions(&broker, pass)?;
+    Ok(instructions as f64 / (per_connection * load.connections()) as f64)
 }
 
 /// The `reference` is of the same run, so that a machine whose speed drifts hardly changes the ratios.
@@ -207,7 +261,11 @@ fn prepare(broker: &str, load: Load, per_connection: usize) -> Result<LoadPass<'
         Load::OneProducer | Load::ManyProducers | Load::ManyPartitions => {
             producers(Requests::produce(&shape, 1)?, 1)
         }
+        Load::ManyIdempotentProducers => producers(Requests::produce(&shape, 1)?.idempotent(), 1),
         Load::WideRequests => producers(Requests::across_partitions(&shape, 5)?, IN_FLIGHT),
+        Load::IdempotentWideRequests => {
+            producers(Requests::across_partitions(&shape, 5)?.idempotent(), IN_FLIGHT)
+        }
         Load::Batches => producers(Requests::produce(&shape, BATCH_RECORDS)?, IN_FLIGHT),
         Load::Fetch => {
             let fill = producers(Requests::produce(&shape, BATCH_RECORDS)?, IN_FLIGHT);

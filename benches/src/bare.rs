@@ -16,6 +16,7 @@ use loggos_protocol::kafka::messages::{ApiVersionsRequest, ProduceRequest};
 use loggos_protocol::kafka::{decode_response, encode_request};
 use loggos_storage::probe::incompressible;
 
+use crate::idempotence::IdempotentRequests;
 use crate::load::{self, Latencies, Shape, TIMEOUT};
 
 const PRODUCE_VERSION: i16 = 9;
@@ -37,6 +38,7 @@ pub struct Acknowledged {
 pub struct Requests {
     frames: Vec<Bytes>,
     check: fn(Bytes) -> io::Result<()>,
+    is_idempotent: bool,
 }
 
 impl Requests {
@@ -82,13 +84,23 @@ impl Requests {
                 .with_topic_data(vec![topic]);
             encode_request(PRODUCE_VERSION, 0, None, &request).map_err(io::Error::other)
         };
-        Ok(Self { frames: batches.map(frame).collect::<io::Result<_>>()?, check: is_acknowledged })
+        Ok(Self {
+            frames: batches.map(frame).collect::<io::Result<_>>()?,
+            check: is_acknowledged,
+            is_idempotent: false,
+        })
+    }
+
+    /// Makes each connection of [`Requests::exchange`] an idempotent producer.
+    #[must_use]
+    pub fn idempotent(self) -> Self {
+        Self { is_idempotent: true, ..self }
     }
 
     /// A request that writes nothing.
     pub fn echo() -> io::Result<Self> {
         let frame = encode_request(0, 0, None, &ApiVersionsRequest::default()).map_err(io::Error::other)?;
-        Ok(Self { frames: vec![frame], check: |_| Ok(()) })
+        Ok(Self { frames: vec![frame], check: |_| Ok(()), is_idempotent: false })
     }
 
     /// Sends `count` of them on one connection, one per `interval`, without waiting for responses. Returns
@@ -121,20 +133,27 @@ impl Requests {
         count: usize,
     ) -> io::Result<()> {
         on_threads(connections, |number| {
-            let mut socket = BufReader::new(connect(broker)?);
-            let first = number * self.frames.len() / connections;
-            let mut unsent = self.frames.iter().cycle().skip(first).take(count);
-            for frame in unsent.by_ref().take(in_flight) {
-                socket.get_mut().write_all(frame)?;
-            }
+            let socket = &connect(broker)?;
+            let mut idempotent =
+                self.is_idempotent.then(|| IdempotentRequests::new(socket, &self.frames)).transpose()?;
+            let mut writer = socket;
+            let mut send = |index| match &mut idempotent {
+                Some(requests) => writer.write_all(requests.next_frame(index)),
+                None => writer.write_all(&self.frames[index]),
+            };
 
+            let first = number * self.frames.len() / connections;
+            let mut unsent = (0..self.frames.len()).cycle().skip(first).take(count);
+            unsent.by_ref().take(in_flight).try_for_each(&mut send)?;
+
+            let mut reader = BufReader::new(socket);
             for _ in 0..count {
                 let mut response = Vec::new();
-                read_frame(&mut socket, &mut response)?;
+                read_frame(&mut reader, &mut response)?;
                 (self.check)(response.into())?;
 
-                if let Some(frame) = unsent.next() {
-                    socket.get_mut().write_all(frame)?;
+                if let Some(index) = unsent.next() {
+                    send(index)?;
                 }
             }
             Ok(())

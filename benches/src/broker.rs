@@ -12,7 +12,7 @@ use loggos_harness::slow_disk::{self, Delay};
 use loggos_harness::{ANY_PORT, Daemon, binary, free_address, free_port, kafka};
 use tempfile::TempDir;
 
-use crate::peer_java;
+use crate::{callgrind, peer_java};
 
 /// The variable that names a second binary of Loggos, to compare two builds in one run.
 const BASELINE: &str = "LOGGOS_BASELINE_BINARY";
@@ -98,6 +98,8 @@ pub struct Extra<'a> {
     pub cgroup: Option<&'a Cgroup>,
     /// A delay of its disk calls; Loggos only.
     pub delay: Option<Delay>,
+    /// Whether it runs under [callgrind]; Loggos only.
+    pub is_counted: bool,
 }
 
 /// A running broker.
@@ -149,7 +151,7 @@ impl Broker {
             if let Some(delay) = extra.delay {
                 command.envs(slow_disk::environment(delay)?);
             }
-            command
+            if extra.is_counted { callgrind::wrap(&command, dir.path()) } else { command }
         };
         if let Some(cgroup) = extra.cgroup {
             command = cgroup.wrap(&command);

@@ -4,8 +4,10 @@
 pub mod bare;
 pub mod bare_consumer;
 pub mod broker;
+pub mod callgrind;
 pub mod cluster;
 pub mod ensemble;
+mod idempotence;
 pub mod kernel;
 pub mod load;
 pub mod member;
