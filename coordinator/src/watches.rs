@@ -251,11 +251,10 @@ impl ZkWatchManager {
         let Some((nearest, _)) = earlier.next_back() else { return };
 
         let shared_len = nearest.bytes().zip(path.bytes()).take_while(|(a, b)| a == b).count();
-        for (end, byte) in path.bytes().chain([b'/']).enumerate().take(shared_len + 1) {
-            if byte == b'/' {
-                let ancestor = if end == 0 { "/" } else { &path[..end] };
-                recipients.extend(self.recursive.get(ancestor).into_iter().flatten().copied());
-            }
+        let ends_name = |end: &usize| path.as_bytes().get(*end).is_none_or(|byte| *byte == b'/');
+        for end in (0..=shared_len).filter(ends_name) {
+            let ancestor = if end == 0 { "/" } else { &path[..end] };
+            recipients.extend(self.recursive.get(ancestor).into_iter().flatten().copied());
         }
     }
 
