@@ -564,8 +564,8 @@ impl FlushTarget for Log {
     /// starts the next flush.
     ///
     /// A reference acknowledges its batch without a copy in the journal. So only the batches that were
-    /// waiting when the sync began get a reference. If those batches were removed during the sync, `clear` has
-    /// set the count in `SegmentSync::Running` to zero.
+    /// waiting when the sync began get a reference. If those batches were removed during the sync, `clear`
+    /// has set the count in `SegmentSync::Running` to zero.
     fn finish_sync(&self, synced: Result<(), LogError>) {
         let unflushed = &mut self.writer.lock().unflushed;
         assert_ne!(unflushed.sync, SegmentSync::Idle, "only its own thread ends a bypass");

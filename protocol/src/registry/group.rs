@@ -221,7 +221,7 @@ impl OffsetRecord {
 impl Record for OffsetRecord {
     const WHAT: &'static str = "a committed offset";
 
-    /// The same bytes as serde's, in a third of its time: every commit writes one for each partition.
+    /// Writes serde's JSON in a third of serde's time, since every commit has a record for each partition.
     fn to_bytes(&self) -> Vec<u8> {
         /// The field names, the numbers and the topic's id.
         const USUAL_BYTES: usize = 128;

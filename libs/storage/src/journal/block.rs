@@ -13,7 +13,7 @@
 use bytes::Bytes;
 
 use super::Lsn;
-use super::entries::EncodedEntries;
+use super::entries::{ENTRY_HEAD, EncodedEntries, len_bytes};
 use crate::disk::DIRECT_ALIGNMENT;
 
 /// The unit that the disk writes atomically, in bytes.
@@ -24,8 +24,6 @@ const SECTOR_HEAD: usize = 12;
 const SECTOR_TEXT: usize = SECTOR - SECTOR_HEAD;
 /// Bytes of the text before its first entry.
 const TEXT_HEAD: usize = 32;
-/// Bytes in front of each entry.
-pub(super) const ENTRY_HEAD: usize = 8;
 const MAGIC: u32 = 0x4c47_4a31;
 
 /// The bytes on disk of a group whose entries take `entries_len` bytes of text.
@@ -85,11 +83,6 @@ pub(super) fn encode<'a>(
     }
     out[SECTOR_HEAD + 8..SECTOR_HEAD + 12].copy_from_slice(&crc.finalize().to_be_bytes());
     total
-}
-
-#[inline]
-pub(super) fn len_bytes(len: usize) -> [u8; 4] {
-    u32::try_from(len).expect("a group is smaller than a file, so than 4 GiB").to_be_bytes()
 }
 
 /// Writes text into sectors, skipping their heads.
@@ -440,12 +433,12 @@ mod tests {
         fn no_mix_of_whole_sectors_rules_out_a_torn_write(
             entries in entries(),
             earlier_entries in entries(),
-            choices in proptest::collection::vec(0..8u8, 64),
-            file_sectors in 1..64usize,
+            choices in proptest::collection::vec(0..8u8, 128),
+            file_sectors in 1..128usize,
         ) {
             // An earlier write at the same position was torn too.
             let earlier = group(&earlier_entries);
-            let mut bytes = vec![0; 64 * SECTOR];
+            let mut bytes = vec![0; 128 * SECTOR];
             encode(GroupHeader { number: 6, ..HEADER }, [EncodedEntries::of(&entries)].iter(), &mut bytes);
             for (index, sector) in bytes.as_chunks_mut::<SECTOR>().0.iter_mut().enumerate() {
                 match (choices[index], sectors(&earlier).nth(index)) {

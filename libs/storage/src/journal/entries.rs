@@ -4,8 +4,9 @@
 use bytes::Bytes;
 
 use super::Entry;
-use super::block::{ENTRY_HEAD, len_bytes};
 
+/// Bytes in front of each entry.
+pub(super) const ENTRY_HEAD: usize = 8;
 /// A body up to this size is copied, which frees the appender's memory at once. A larger body is kept by
 /// reference, because the copy would cost more than another piece.
 const COPIED_BYTES_MAX: usize = 4 << 10;
@@ -23,6 +24,11 @@ pub(super) struct EncodedEntries {
 /// The bytes that an entry takes of a group's text.
 pub(super) const fn entry_len(head: &[u8], body: &[u8]) -> usize {
     ENTRY_HEAD + head.len() + body.len()
+}
+
+#[inline]
+pub(super) fn len_bytes(len: usize) -> [u8; 4] {
+    u32::try_from(len).expect("a group is smaller than a file, so than 4 GiB").to_be_bytes()
 }
 
 impl EncodedEntries {

@@ -2,7 +2,7 @@
 //! queued or being written. Request handlers share the cache with the task that writes the commits, which
 //! doesn't take the group's lock.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -13,6 +13,7 @@ use loggos_protocol::registry::group::{OffsetRecord, TransactionKey};
 use loggos_registry::GroupFence;
 use parking_lot::Mutex;
 
+pub use super::slots::OffsetsByPartition;
 use super::slots::{AcceptedOffset, OffsetSlots};
 use crate::group::TopicNamePartition;
 use crate::group::usage_by_user::{GroupCreator, GroupUsage};
@@ -21,8 +22,6 @@ use crate::metadata::ClusterView;
 /// A commit that repeats the stored offset is written only if the stored record is older than this age.
 const REFRESH_AFTER_MS: i64 = 60 * 60 * 1000;
 
-/// A group's offset records, by topic partition.
-pub type OffsetsByPartition = BTreeMap<TopicNamePartition, OffsetRecord>;
 /// The offsets of one commit, which name each partition once.
 pub type OffsetList = Vec<(TopicNamePartition, OffsetRecord)>;
 

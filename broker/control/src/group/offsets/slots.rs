@@ -7,8 +7,10 @@ use loggos_protocol::facts::{Commit, Pace};
 use loggos_protocol::ids::{PartitionId, TopicName};
 use loggos_protocol::registry::group::{OffsetRecord, PendingOffset};
 
-use super::committed::OffsetsByPartition;
 use crate::group::TopicNamePartition;
+
+/// A group's offset records, by topic partition.
+pub type OffsetsByPartition = BTreeMap<TopicNamePartition, OffsetRecord>;
 
 /// A partition has a slot while it has a stored offset or a queued change.
 #[derive(Debug, Default)]
