@@ -1,8 +1,10 @@
 //! Kafka's ACLs: resources, patterns, entries and filters, with their wire codes and names.
 
 use std::fmt;
+use std::net::{IpAddr, Ipv6Addr};
 use std::str::FromStr;
 
+use ipnet::{IpNet, Ipv6Net};
 use serde::{Deserialize, Serialize};
 
 /// The name that matches every resource, or every host.
@@ -250,6 +252,56 @@ impl fmt::Display for ResourcePattern {
     }
 }
 
+/// The clients that an ACL applies to: `*`, an IP address, or a network in CIDR notation (KIP-1276).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct HostPattern {
+    /// `None` for `*`. An address is a network of one.
+    network: Option<IpNet>,
+}
+
+/// A text that is no [`HostPattern`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("a host is an IP address, a network such as 10.0.0.0/8, or *")]
+#[non_exhaustive]
+pub struct InvalidHost;
+
+impl HostPattern {
+    /// Whether the pattern covers a client's address. An IPv4 client of an IPv6 socket counts as IPv4. The
+    /// unspecified address stands for an unknown client, and only `*` covers it.
+    pub fn matches(self, client: IpAddr) -> bool {
+        let client = client.to_canonical();
+        self.network.is_none_or(|network| !client.is_unspecified() && network.contains(&client))
+    }
+}
+
+impl FromStr for HostPattern {
+    type Err = InvalidHost;
+
+    fn from_str(text: &str) -> Result<Self, InvalidHost> {
+        if text == WILDCARD {
+            return Ok(Self { network: None });
+        }
+
+        let network = match text.split_once('/') {
+            None => text.parse::<IpAddr>().ok().map(|address| address.to_canonical().into()),
+            Some((address, bits)) if address.contains(':') => ipv6_network(address, bits).map(IpNet::V6),
+            Some(_) => text.parse().ok().map(IpNet::V4),
+        };
+        Ok(Self { network: Some(network.ok_or(InvalidHost)?) })
+    }
+}
+
+/// Reads an IPv6 network as Kafka does, which accepts brackets, ignores a zone, and rejects a mapped IPv4
+/// address.
+fn ipv6_network(address: &str, bits: &str) -> Option<Ipv6Net> {
+    let bare = address.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(address);
+    let address: Ipv6Addr = bare.split('%').next()?.parse().ok()?;
+    if address.to_ipv4_mapped().is_some() {
+        return None;
+    }
+    Ipv6Net::new(address, bits.parse().ok()?).ok()
+}
+
 /// Who may or may not do what, from where. Serializes as Kafka stores it in ZooKeeper.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct AclEntry {
@@ -260,7 +312,7 @@ pub struct AclEntry {
     pub permission: Permission,
     /// The operation.
     pub operation: Operation,
-    /// An IP address, or [`WILDCARD`].
+    /// The text of a [`HostPattern`]. Any other text matches no client.
     pub host: String,
 }
 
@@ -276,6 +328,11 @@ impl AclEntry {
             operation: Operation::from_code(operation)?,
             host: host.to_owned(),
         })
+    }
+
+    /// Whether the entry's host covers a client's address.
+    pub fn matches_host(&self, client: IpAddr) -> bool {
+        self.host.parse::<HostPattern>().is_ok_and(|hosts| hosts.matches(client))
     }
 }
 
@@ -383,6 +440,48 @@ mod tests {
             "x".parse::<Permission>().unwrap_err(),
             "invalid permission x: expected one of deny, allow"
         );
+    }
+
+    /// The expectations are the results of `CidrUtils` in Kafka 4.4.0.
+    #[test]
+    fn networks_are_read_and_matched_as_in_kafka() {
+        let clients = [
+            "10.0.0.0",
+            "10.1.2.3",
+            "10.255.255.255",
+            "11.0.0.0",
+            "0.0.0.0",
+            "::1",
+            "2001:db8::1",
+            "fe80::1",
+        ];
+        for (network, expected) in [
+            ("10.0.0.0/8", "YYY....."),
+            ("10.1.2.3/8", "YYY....."),
+            ("010.0.0.0/08", "YYY....."),
+            ("10.1.2.3/32", ".Y......"),
+            ("0.0.0.0/0", "YYYY...."),
+            ("::/0", ".....YYY"),
+            ("[::1]/128", ".....Y.."),
+            ("2001:DB8::5/32", "......Y."),
+            ("fe80::%1/10", ".......Y"),
+        ] {
+            let hosts: HostPattern = network.parse().unwrap();
+            let marks = clients.map(|client| if hosts.matches(client.parse().unwrap()) { 'Y' } else { '.' });
+            assert_eq!(String::from_iter(marks), expected, "{network}");
+        }
+
+        for invalid in [
+            "10.0.0.0/33",
+            "10/8",
+            "10.0.0.0/",
+            "10.0.0.0/255.0.0.0",
+            "::1/129",
+            "::ffff:10.0.0.0/104",
+            "*/8",
+        ] {
+            assert_eq!(invalid.parse::<HostPattern>(), Err(InvalidHost), "{invalid}");
+        }
     }
 
     #[test]
