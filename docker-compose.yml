@@ -16,7 +16,7 @@
 #
 # This cluster is open: whoever reaches its ports may read and change everything, also in the console. To require TLS
 # and logins, replace *open by *secure in x-options: nothing else secures ports 9092 to 9094. Do it before the first
-# start, and make the first user:
+# start, since the servers of an open cluster refuse *secure. Then make the first user:
 #
 #   docker compose exec -w /data loggos1 loggos user create me --admin
 #   docker compose cp loggos1:/data/me.properties .

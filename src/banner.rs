@@ -168,7 +168,7 @@ fn announce_security(trust: &Trust, data_dir: &str) {
         }
         (Mode::Open, _) => {
             let flag = if trust.options().secure {
-                "--secure doesn't change an existing cluster"
+                "`loggos security open` has overridden --secure"
             } else {
                 "start a new cluster with --secure"
             };

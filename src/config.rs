@@ -164,8 +164,8 @@ pub struct CommonOptions {
     #[serde(default)]
     pub http_host: Vec<String>,
 
-    /// Require TLS and a login on every port. Takes effect in a new cluster or on a single server; a running
-    /// cluster changes with `loggos security`
+    /// Require TLS and a login on every port. Secures a new cluster or a single server. In any other open
+    /// cluster the start fails: run `loggos security required` first
     #[arg(long, env = "LOGGOS_SECURE", value_parser = FalseyValueParser::new())]
     #[serde(default)]
     pub secure: bool,

@@ -39,9 +39,12 @@ pub enum BrokerError {
     RegistrySecurity(#[source] ConfigError),
     #[error(
         "--secret: a broker of a secured cluster needs the cluster secret: give a copy of the file `secret` \
-         in a server's data directory, or for an external ZooKeeper the output of `loggos secret new`"
+         in a server's data directory, or for an external ZooKeeper the output of `loggos secret new`. If the \
+         cluster is open, first remove --secure, and see docs/guides/securing-a-cluster.md"
     )]
     SecretMissing,
+    #[error(transparent)]
+    OpenCluster(#[from] loggos_trust::OpenClusterError),
     #[error(
         "--secret: the cluster has another secret; copy the file `secret` from a working server into the \
          data directory"

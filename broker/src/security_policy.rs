@@ -9,8 +9,9 @@ use std::time::{Duration, Instant};
 
 use loggos_protocol::ids::BrokerId;
 use loggos_protocol::registry::path::BROKER_IDS;
-use loggos_registry::{Registry, RegistryError, RegistrySecurity, SessionOptions};
-use loggos_trust::{Mode, Policy, Trust};
+use loggos_protocol::registry::policy_path::POLICY;
+use loggos_registry::{Registry, RegistryError, RegistrySecurity, SessionOptions, Znode};
+use loggos_trust::{Mode, OpenClusterError, Policy, Trust};
 
 use crate::error::BrokerError;
 use crate::options::BrokerOptions;
@@ -82,8 +83,8 @@ fn has_secret(trust: &Trust) -> bool {
 }
 
 /// Reads the cluster's security mode and secret (the policy) from the registry, and applies them to this
-/// broker. Does nothing if a coordinator runs in this process, since that coordinator does it. Safe to repeat
-/// after any failure.
+/// broker. Fails if the broker has `--secure` and the cluster is open by default. Does nothing if a
+/// coordinator runs in this process, since that coordinator does it. Safe to repeat after any failure.
 pub(crate) async fn adopt(
     options: &BrokerOptions,
     trust: &Trust,
@@ -96,6 +97,7 @@ pub(crate) async fn adopt(
     if has_secret(trust) {
         secure_new_cluster(registry, trust).await?;
         apply(registry, trust).await?;
+        check_secure_flag(registry, trust).await?;
     } else if registry.session().is_external()
         && registry
             .policy()
@@ -108,6 +110,22 @@ pub(crate) async fn adopt(
         return Err(BrokerError::SecretMissing);
     }
     Ok(())
+}
+
+/// Fails if this broker has `--secure`, and the cluster is open by default.
+async fn check_secure_flag(registry: &Registry, trust: &Trust) -> Result<(), BrokerError> {
+    if !trust.is_open_despite_flag() {
+        return Ok(());
+    }
+
+    // The server that has responded may not have applied the last change of the policy yet.
+    let node = registry.session().get_latest(POLICY).await?;
+    let open = |(node, own): (Znode, Policy)| Policy::open(&node.data, &own.secret);
+    if let Some(policy) = node.zip(trust.policy()).and_then(open) {
+        store(trust, policy).await?;
+    }
+
+    if trust.is_open_despite_flag() { Err(OpenClusterError.into()) } else { Ok(()) }
 }
 
 /// Applies `--secure` to a new cluster on an external ZooKeeper: stores a policy that requires security,
@@ -142,11 +160,14 @@ async fn apply(registry: &Registry, trust: &Trust) -> Result<(), BrokerError> {
     // registry isn't enough to forge a policy.
     let policy =
         Policy::open_as(&record, &own.secret, trust.exchange_key()).ok_or(BrokerError::SecretMismatch)?;
-    let trust = trust.clone();
     if policy == own {
         return Ok(());
     }
+    store(trust, policy).await
+}
 
+async fn store(trust: &Trust, policy: Policy) -> Result<(), BrokerError> {
+    let trust = trust.clone();
     let stored =
         tasks::spawn_blocking(move || trust.apply(&policy)).await.map_err(|_| BrokerError::Interrupted)?;
     stored.map_err(BrokerError::StorePolicy)

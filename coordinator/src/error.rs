@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use loggos_storage::disk::is_out_of_descriptors;
 use loggos_storage::journal::JournalError;
 use loggos_storage::reserve::SpaceError;
+use loggos_trust::OpenClusterError;
 
 use crate::paxos::ballot::ServerId;
 
@@ -57,6 +58,8 @@ pub enum CoordinatorError {
          it founds no second one. Mount its volume, or replace the lost server: start with --join {caller}"
     )]
     Called { caller: SocketAddr },
+    #[error(transparent)]
+    OpenCluster(#[from] OpenClusterError),
 }
 
 /// Why a member can't continue under its server id. A server that is started with this value in

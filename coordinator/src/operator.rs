@@ -43,6 +43,10 @@ pub struct Operator {
 }
 
 impl Operator {
+    pub(crate) fn is_running(&self) -> bool {
+        !self.inputs.is_closed()
+    }
+
     /// The status of the server and its ensemble; `None` if the server has stopped.
     #[boxed]
     pub async fn status(&self) -> Option<EnsembleStatus> {

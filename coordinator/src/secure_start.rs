@@ -1,5 +1,5 @@
-//! The security steps of a server's start: when `--secure` takes effect, and when the server must have its
-//! secret.
+//! The security steps of a server's start: when `--secure` takes effect, when it fails the start, and when
+//! the server must have its secret.
 //!
 //! A *call* is a connection from a server that considers this server a member of its ensemble. A server with
 //! an empty directory that gets a call is a member that has lost its disk, and must not found a second
@@ -7,14 +7,15 @@
 
 use std::time::{Duration, Instant};
 
-use loggos_trust::{Mode, PeerTls, SecretOrigin, Trust};
+use loggos_trust::{Mode, OpenClusterError, PeerTls, SecretOrigin, Trust};
 
 use crate::bootstrap::{self, ListenAddresses};
-use crate::config::CoordinatorOptions;
+use crate::config::{CoordinatorOptions, WaitingObserver};
 use crate::error::CoordinatorError;
 use crate::ledger::{IdentityFile, StoredServerIdentity};
+use crate::operator::Operator;
 use crate::peer::calls::{CALL_INTERVAL, PeerContact};
-use crate::peer::exchange::{SecretExchange, ServerList};
+use crate::peer::exchange::{SecretExchange, SecureJoinCheck, ServerList};
 use crate::peer::handshake::ServerInfo;
 use crate::peer::listener::{NEEDS_SECRET, PeerListenerContext};
 use crate::seed::Seed;
@@ -22,10 +23,17 @@ use crate::seed::Seed;
 /// The interval at which a starting server checks whether it has replayed its log, and so knows the
 /// membership.
 const REPLAY_POLL: Duration = Duration::from_millis(2);
-/// How long a start waits for the log's replay, to learn whether the server is standalone and can apply
-/// `--secure` by itself. After this deadline the server stays in security mode `open`, and its startup banner
-/// says so.
+/// How long a start waits for the log's replay, to learn whether the server is standalone and can make its
+/// secret by itself. After this deadline the secret exchange makes it in the background.
 const REPLAY_DEADLINE: Duration = Duration::from_secs(60);
+/// The interval at which a server with `--secure` checks whether it has learnt its cluster's mode.
+const MODE_POLL: Duration = Duration::from_millis(20);
+/// How long a member with `--secure` goes on voting once it has found its cluster open. Servers that were
+/// restarted with it need its vote to learn the mode too. Meanwhile it also applies any last change of the
+/// policy that a new leader has yet to complete.
+const REFUSAL_DELAY: Duration = Duration::from_secs(10);
+const AWAITS_MODE: &str = "this server has --secure, and last knew its cluster as open; it serves no client \
+     until a majority of the servers has told it the current mode";
 
 /// Builds the task that shares the cluster secret with the peers. Fails if a server with a tree was given a
 /// witness's reduced secret, or a member in security mode `required` has no secret. Applies `--secure` to a
@@ -93,11 +101,21 @@ pub(crate) async fn become_member(
     let file = tokio::select! {
         file = bootstrap::ensure_member(shared, options, listening, info, file, seed) => file?,
         never = exchange.run() => match never {},
+        () = until_join_is_refused(exchange) => {
+            exchange.change(Trust::undo_secure).await.map_err(cannot_store)?;
+            return Err(OpenClusterError.into());
+        }
     };
     // Poll the peers once more, so that the ensemble's security policy overrides this server's flags before
     // it serves. A failure is ignored here, since the background polls retry and report it.
     let _ = exchange.round().await;
     Ok(file)
+}
+
+async fn until_join_is_refused(exchange: &SecretExchange) {
+    while exchange.join_check() != SecureJoinCheck::Refused {
+        tokio::time::sleep(MODE_POLL).await;
+    }
 }
 
 /// Before a sole voter starts to serve, waits for connections from peers that consider it a member of their
@@ -115,12 +133,47 @@ pub(crate) async fn await_calls(
     shared.calls.take()
 }
 
-/// Gives an existing single server its secret, and applies `--secure` to it.
-pub(crate) async fn secure_if_alone(exchange: &SecretExchange) -> Result<(), CoordinatorError> {
+/// Completes the start of a running member. A standalone server gets its secret, and applies `--secure`. Any
+/// other server with that flag fails if its cluster is open by default.
+pub(crate) async fn settle_mode(
+    exchange: &SecretExchange,
+    operator: &Operator,
+    on_waiting: &WaitingObserver,
+) -> Result<(), CoordinatorError> {
     let trust = &exchange.trust;
-    let is_pending = trust.mode() == Mode::Open && (trust.options().secure || trust.credentials().is_none());
-    if is_pending && is_alone(exchange).await {
+    if trust.is_open_despite_flag() {
+        return enforce_secure_flag(exchange, operator, on_waiting).await;
+    }
+
+    if trust.mode() == Mode::Open && trust.credentials().is_none() && is_alone(exchange).await {
         secure_alone(exchange).await?;
+    }
+    Ok(())
+}
+
+/// Waits for the cluster's current mode, because the stored one is outdated if the cluster was secured while
+/// this server was down. Like any start, this waits for a majority as long as it takes.
+async fn enforce_secure_flag(
+    exchange: &SecretExchange,
+    operator: &Operator,
+    on_waiting: &WaitingObserver,
+) -> Result<(), CoordinatorError> {
+    tracing::info!("{AWAITS_MODE}");
+    on_waiting.report(AWAITS_MODE);
+
+    let mut refuse_at = None;
+    // If the main loop has ended, the server serves nobody, and its handle reports the cause.
+    while exchange.trust.is_open_despite_flag() && operator.is_running() {
+        if exchange.has_current_policy() {
+            if exchange.listed() == 1 {
+                return secure_alone(exchange).await;
+            }
+            refuse_at.get_or_insert_with(|| Instant::now() + REFUSAL_DELAY);
+        }
+        if refuse_at.is_some_and(|at| Instant::now() >= at) {
+            return Err(OpenClusterError.into());
+        }
+        tokio::time::sleep(MODE_POLL).await;
     }
     Ok(())
 }
@@ -152,7 +205,7 @@ async fn secure_alone(exchange: &SecretExchange) -> Result<(), CoordinatorError>
     let stored = exchange.change(|trust| {
         trust.generate_secret()?;
         trust.raise_peer_tls(PeerTls::Required)?;
-        trust.secure_if_requested()
+        trust.secure_standalone()
     });
     match stored.await {
         Err(error) if exchange.trust.options().secure => Err(cannot_store(error)),

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use loggos_boxed::boxed;
 use loggos_trust::Trust;
 use parking_lot::RwLock;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 
@@ -30,13 +30,14 @@ use crate::peer::handshake::{PeerRequest, PeerResponse, ServerInfo};
 use crate::peer::listener::{ListenerState, PeerListenerContext, accept};
 use crate::peer::notice::{PeerAddress, PeerIntroduction};
 use crate::peer::{PeerLinks, send_request};
-use crate::secure_start::{await_calls, become_member, prepare_exchange, secure_if_alone};
+use crate::secure_start::{await_calls, become_member, prepare_exchange, settle_mode};
 use crate::seed::Seed;
 use crate::server::admission::ClientPortCapacity;
 use crate::server::connection::{ClientConnectionSettings, DriverChannels};
 use crate::server::early_clients::EarlyClients;
 use crate::server::listener::{self, ConnectionLimits};
 use crate::stored_state::{self, DirectoryOwner, StoredState};
+use crate::tls;
 use crate::wire::outbox::UnsentBytes;
 
 /// For this long after it has founded its own ensemble, a standalone server stops if another ensemble
@@ -161,6 +162,7 @@ impl CoordinationServer {
         let peer_listeners = PeerListeners { shared, tasks };
 
         let capacity = ClientPortCapacity::of_process(options.connections_max);
+        let on_waiting = options.on_waiting.clone();
         let starting =
             Starting { shared: &peer_listeners.shared, options, listening, info: &info, last_known };
         let joining = starting.restore(file, seed);
@@ -173,9 +175,12 @@ impl CoordinationServer {
             None => joining.await?,
         };
 
-        let clients = clients.map(|clients| (clients, early_clients.into_waiting()));
+        let clients = clients.map(|clients| (clients, early_clients));
         let handle = Self::serve(member, new_until, info, clients, peer_listeners);
-        secure_if_alone(&exchange).await?;
+        if let Err(error) = settle_mode(&exchange, &handle.operator, &on_waiting).await {
+            handle.shutdown().await;
+            return Err(error);
+        }
         Ok(handle)
     }
 
@@ -183,7 +188,7 @@ impl CoordinationServer {
         RestoredMember { file, ledger, replica, introduction }: RestoredMember,
         new_until: Instant,
         info: ServerInfo,
-        clients: Option<(TcpListener, Vec<(TcpStream, SocketAddr)>)>,
+        clients: Option<(TcpListener, EarlyClients)>,
         mut peers: PeerListeners,
     ) -> CoordinatorHandle {
         let identity = file.get().clone();
@@ -257,9 +262,21 @@ impl CoordinationServer {
         };
         let driver = tokio::spawn(driver::run(start, inbox));
 
-        let (stop_accepting, accept_until) = oneshot::channel();
-        let accepting = clients.map(|(socket, waiting)| {
-            tokio::spawn(listener::accept(socket, waiting, lanes, limits, most, accept_until))
+        let (stop_accepting, mut accept_until) = oneshot::channel();
+        let accepting = clients.map(|(socket, mut early_clients)| {
+            tokio::spawn(async move {
+                // With `--secure`, clients go on waiting while this server would let anybody in.
+                let trust = &limits.trust;
+                tokio::select! {
+                    biased;
+                    () = tls::until_disallowed(trust, || trust.is_open_despite_flag()) => {}
+                    _ = &mut accept_until => return,
+                    never = early_clients.accept(&socket, capacity.total()) => match never {},
+                }
+
+                let waiting = early_clients.into_waiting();
+                listener::accept(socket, waiting, lanes, limits, most, accept_until).await;
+            })
         });
 
         CoordinatorHandle {

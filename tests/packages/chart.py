@@ -153,6 +153,10 @@ def defaults(release: Release) -> None:
 
     release.kubectl("create secret generic loggos-secret --from-file=secret=/dev/stdin", release.loggos("secret show"))
     release.upgrade(existingSecret="loggos-secret", replicas=4)
+    release.await_rollout()
+    pods = release.uids()
+    release.refuses("the cluster is open", secure=True)
+    check("secure=true changes no pod of an open cluster", release.uids(), pods)
     release.loggos("security required --yes")
     make_certificate(WORK / "own", "DNS:loggos.defaults.svc,DNS:*.loggos.defaults.svc")
     release.kubectl(f"create secret generic own --from-file={WORK}/own")

@@ -79,7 +79,9 @@ impl Joiner<'_> {
                         tracing::info!(cell = %identity.ensemble, server = %identity.server, "joined the coordinator");
                         return Ok(identity);
                     }
-                    if let Some(name) = self.name_in(&info, target, None).await? {
+                    if self.may_join()
+                        && let Some(name) = self.name_in(&info, target, None).await?
+                    {
                         self.request_join(target, self.listening.member(name, token)).await;
                     }
                 }

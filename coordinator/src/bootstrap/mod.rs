@@ -28,6 +28,7 @@ use crate::error::{CoordinatorError, LedgerError};
 use crate::ledger::{IdentityFile, StoredServerIdentity, remove_seed, seed_path, write_seed};
 use crate::paxos::ballot::{EnsembleId, ServerId};
 use crate::paxos::membership::{EnsembleConfig, EnsembleMember, EnsembleRole, VoteProvenance};
+use crate::peer::exchange::SecureJoinCheck;
 use crate::peer::handshake::{PeerRequest, PeerResponse, SeedId, ServerInfo};
 use crate::peer::listener::{ListenerState, NEEDS_SECRET, PeerListenerContext};
 use crate::peer::send_request;
@@ -224,6 +225,12 @@ impl<'a> Joiner<'a> {
         }
     }
 
+    /// A server with `--secure` waits for the cluster's mode before it asks to join. If it had to exit as a
+    /// member, the ensemble could be left with a dead voter.
+    fn may_join(&self) -> bool {
+        self.shared.exchange.join_check() == SecureJoinCheck::Allowed
+    }
+
     /// Polls the listed servers until an ensemble with this server is formed or found.
     async fn form(
         &mut self,
@@ -254,7 +261,9 @@ impl<'a> Joiner<'a> {
                     self.warn(
                         "the coordinator exists and this data directory is empty, so it joins as a new server",
                     );
-                    if let Some(name) = self.name_in(formed, at, Some(&servers[own])).await? {
+                    if self.may_join()
+                        && let Some(name) = self.name_in(formed, at, Some(&servers[own])).await?
+                    {
                         self.request_join(at, self.listening.member(name, now.token)).await;
                     }
                 } else {

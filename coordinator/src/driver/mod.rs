@@ -453,7 +453,7 @@ impl Driver {
         if self.replica.leaderless.is_none() {
             self.storage.store_last_membership(&self.replica);
         }
-        self.policy_feed.tick(&self.replica);
+        self.policy_feed.tick(&self.replica, self.health.is_in_sync(&self.replica));
 
         let upkeep = self.storage.tick(&self.replica);
         self.feed(upkeep);

@@ -21,11 +21,12 @@ pub(crate) struct PolicyFeed {
 impl PolicyFeed {
     pub fn new(exchange: Arc<SecretExchange>, replica: &TreeReplica) -> Self {
         let mut feed = Self { exchange, config: Arc::default(), modified: None };
-        feed.tick(replica);
+        feed.tick(replica, false);
         feed
     }
 
-    pub fn tick(&mut self, replica: &TreeReplica) {
+    /// `is_in_sync` says whether this server has caught up with a leader.
+    pub fn tick(&mut self, replica: &TreeReplica, is_in_sync: bool) {
         // Pass on a membership of one server only once this server leads. Until it has replayed its log, the
         // first server of an ensemble that has grown still seems to be the only member.
         let is_known = replica.config().members.len() > 1 || replica.view.leading;
@@ -44,5 +45,7 @@ impl PolicyFeed {
             self.modified = modified;
             self.exchange.set_record(replica.tree.data(POLICY).unwrap_or_default());
         }
+
+        self.exchange.set_in_sync(is_in_sync);
     }
 }

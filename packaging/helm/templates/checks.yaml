@@ -3,7 +3,7 @@
 {{- if not (regexMatch "^[a-z][a-z0-9-]{0,51}$" $name) }}
 {{- fail (printf "%s can't name a StatefulSet: begin with a letter, and use no dot and at most 52 characters" $name) }}
 {{- end }}
-{{- /* No hook drains before an installation. */}}
+{{- /* An installation drains no broker. */}}
 {{- if and .Release.IsInstall (lookup "v1" "PersistentVolumeClaim" .Release.Namespace (printf "data-%s-0" $name)) }}
 {{- if lookup "v1" "Pod" .Release.Namespace (printf "%s-%v" $name .Values.replicas) }}
 {{- fail "more pods run than replicas: install with their number, and lower it in an upgrade" }}

@@ -21,7 +21,14 @@ data:
   replicas: {{ quote .Values.replicas }}
   voters: {{ quote .Values.voters }}
   declared.json: {{ dict "secure" .Values.secure "topics" .Values.topics "users" $passwords "acls" $acls | toJson | quote }}
-{{- range $command, $events := dict "drain" "pre-upgrade,pre-rollback" "apply" "post-install,post-upgrade,post-rollback" }}
+{{- $drainEvents := "pre-upgrade,pre-rollback" }}
+{{- /* An installation may take over the pods of an open cluster, which would not start with --secure. */}}
+{{- if and .Release.IsInstall .Values.secure }}
+{{- with lookup "v1" "Pod" .Release.Namespace (printf "%s-0" $name) }}
+{{- if not .metadata.deletionTimestamp }}{{ $drainEvents = printf "pre-install,%s" $drainEvents }}{{ end }}
+{{- end }}
+{{- end }}
+{{- range $command, $events := dict "drain" $drainEvents "apply" "post-install,post-upgrade,post-rollback" }}
 ---
 apiVersion: batch/v1
 kind: Job

@@ -32,9 +32,9 @@ pub use share::{OpenRecord, QueueFacts, ShareFacts};
 
 /// The tagged field.
 pub const TAG: i32 = PrivateTag::Facts as i32;
-/// An empty tagged field of a DescribeCluster request. A broker repeats it if it runs with `--secure` in an
-/// open cluster.
-pub const UNSECURED_TAG: i32 = PrivateTag::Unsecured as i32;
+/// An empty tagged field of a DescribeCluster request. In the response it has one byte: 1 if the cluster is
+/// open, and no operator has opened it, so that it refuses a server with `--secure`; otherwise 0.
+pub const REFUSES_SECURE_TAG: i32 = PrivateTag::RefusesSecure as i32;
 /// A tagged field that carries a [`Query`] in a request, and its [`ExtraFacts`] in the response.
 pub const EXTRA_TAG: i32 = PrivateTag::ExtraFacts as i32;
 /// A tagged field of each replica in a DescribeQuorum response, which carries its [`ServerFacts`].

@@ -7,8 +7,9 @@
 pub enum PrivateTag {
     /// DescribeCluster: traffic, fetch positions and history.
     Facts = 9644,
-    /// DescribeCluster: whether a broker with `--secure` is in an open cluster.
-    Unsecured = 9645,
+    /// DescribeCluster: whether the cluster refuses a server with `--secure`. 0.9.0 gives 9645 another
+    /// meaning.
+    RefusesSecure = 9646,
     /// DescribeCluster: further facts, such as those of share groups.
     ExtraFacts = 9650,
     /// DescribeCluster: the state of tiered storage. CreateTopics: the report of a fork.

@@ -6,14 +6,13 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use loggos_harness::combined::cluster;
-use loggos_harness::{DEADLINE, STEADY, Server, eventually, free_port, http_get, loggos, loggos_ok};
+use loggos_harness::{DEADLINE, STEADY, Server, eventually, free_port, loggos, loggos_ok};
 use loggos_protocol::registry::policy_path::POLICY;
 use loggos_registry::{Registry, RegistryError, RegistrySecurity, SessionOptions};
 use loggos_trust::{ClusterSecret, ExchangeKey, Mode, Policy, Recipient, Trust};
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
-use crate::support::doctor::{Doctor, Kind};
 use crate::support::released_state;
 use crate::support::scratch::{Running, Scratch};
 use crate::support::secured::{Traffic, wait_until_ready};
@@ -226,35 +225,6 @@ fn a_supplied_secret_was_never_handed_out_and_is_kept() {
     assert_eq!(server.credentials().secret(), &ClusterSecret::read(&scratch.path("secret")).unwrap());
 }
 
-#[test]
-fn a_server_with_the_secure_flag_says_that_its_cluster_is_open() {
-    let (dir, scratch) = (TempDir::new().unwrap(), Scratch::new());
-    let mut servers = cluster(&dir, &[&["--names", "cluster.example"], &STEADY[..]].concat());
-    wait_until_ready(servers[0].data_dir(), 6);
-    let readiness = |server: &Server| http_get(server.addresses().http, "/readyz");
-    let doctor = |server: &Server| {
-        let output = loggos(&["doctor", "--data-dir", &server.data_dir().to_string_lossy()]);
-        String::from_utf8_lossy(&output.stdout).into_owned()
-    };
-    let authority = std::fs::read(servers[1].ca_file()).unwrap();
-    assert_eq!(servers[1].stop(), Some(0));
-    let arguments = servers[1].arguments();
-    servers[1].restart_with(&arguments.iter().map(String::as_str).chain(["--secure"]).collect::<Vec<_>>());
-    assert_eq!(std::fs::read(servers[1].ca_file()).unwrap(), authority, "ca.pem outlives a restart");
-    servers[1].logs(&["this cluster is open", "loggos security required"]);
-    eventually(
-        "it is ready, so that a rolling restart goes on",
-        || matches!(readiness(&servers[1]), (200, body) if body.contains("loggos security required")),
-    );
-    assert!(!readiness(&servers[0]).1.contains("secur"));
-    let open = Doctor::of(&servers[0]).finds(Kind::Security);
-
-    wait_until_ready(servers[0].data_dir(), 6);
-    let command = open.command("security").trim_start_matches("loggos ");
-    scratch.ok(&format!("{command} --yes {}", servers[0].as_server()));
-    assert!(!readiness(&servers[1]).1.contains("secur") && !doctor(&servers[0]).contains("--secure"));
-}
-
 /// A session with the server's own identity, and the policy in force.
 async fn connect_as(server: &Server) -> (Registry, Policy) {
     let secret = server.credentials().secret().clone();
@@ -271,7 +241,7 @@ async fn connect_as(server: &Server) -> (Registry, Policy) {
 /// Stores the first step of a replacement. The server is not its recipient, and so never applies it.
 async fn store_replacement(registry: &Registry, before: &Policy) {
     let secret = before.secret.replacing([].into());
-    let policy = Policy { epoch: before.epoch + 1, mode: Mode::Required, secret };
+    let policy = Policy { epoch: before.epoch + 1, mode: Mode::Required, was_opened: false, secret };
     let recipient = Recipient { key: ExchangeKey::generate().public().to_vec(), is_witness: false };
     registry.set_policy_for(before, &policy, &[recipient]).await.expect("it is stored");
 }
@@ -309,8 +279,12 @@ fn a_replacement_is_not_overwritten_until_its_recipient_restarts() {
 
         // The server can't open an entry for a witness, so the record lists its key and stays unapplied.
         let recipient = Recipient { key, is_witness: true };
-        let policy =
-            Policy { epoch: before.epoch + 1, mode: Mode::Required, secret: old.replacing([].into()) };
+        let policy = Policy {
+            epoch: before.epoch + 1,
+            mode: Mode::Required,
+            was_opened: false,
+            secret: old.replacing([].into()),
+        };
         registry.set_policy_for(&before, &policy, &[recipient]).await.unwrap();
         format!("broker {broker}")
     });
@@ -344,7 +318,8 @@ fn a_server_that_missed_a_replacement_does_not_overwrite_it_and_catches_up() {
             let key = registry.exchange_key(broker).await.unwrap().unwrap();
             recipients.push(Recipient { key, is_witness: false });
         }
-        let policy = Policy { epoch: before.epoch + 1, mode: Mode::Required, secret: new.clone() };
+        let policy =
+            Policy { epoch: before.epoch + 1, mode: Mode::Required, was_opened: false, secret: new.clone() };
         registry.set_policy_for(&before, &policy, &recipients).await.unwrap();
     });
     let has_new = |server: &Server| server.credentials().secret() == &new;
@@ -398,7 +373,12 @@ fn a_change_that_began_before_a_replacement_does_not_overwrite_it() {
         let seen = registry.session().get_latest(POLICY).await.unwrap();
         store_replacement(&registry, &before).await;
 
-        let opened = Policy { epoch: before.epoch + 1, mode: Mode::Open, secret: before.secret.clone() };
+        let opened = Policy {
+            epoch: before.epoch + 1,
+            mode: Mode::Open,
+            was_opened: false,
+            secret: before.secret.clone(),
+        };
         let written = registry.compare_and_set_policy(seen.as_ref(), &before, &opened, &[]).await;
         assert!(matches!(written, Err(RegistryError::Conflict)), "{written:?}");
     });

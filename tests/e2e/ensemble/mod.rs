@@ -21,6 +21,7 @@ mod recovery;
 mod registry_logins;
 mod rejected_clients;
 mod resources;
+mod secure_flag;
 mod secured_clients_with_peers;
 mod secured_upgrade;
 mod security_audit;

@@ -66,13 +66,12 @@ pub(crate) async fn handle(
 ) -> DescribeClusterResponse {
     let [query, extra_query] = [facts::TAG, facts::EXTRA_TAG]
         .map(|tag| request.unknown_tagged_fields.get(&tag).and_then(|bytes| Query::from_bytes(bytes)));
-    let is_unsecured = request.unknown_tagged_fields.contains_key(&facts::UNSECURED_TAG)
-        && context.trust.is_open_despite_flag();
     let tier_query = tier_query(&request);
 
     let mut response = describe(context, &request);
-    if is_unsecured {
-        response.unknown_tagged_fields.insert(facts::UNSECURED_TAG, bytes::Bytes::new());
+    if request.unknown_tagged_fields.contains_key(&facts::REFUSES_SECURE_TAG) {
+        let refuses = u8::from(context.trust.is_open_by_default());
+        response.unknown_tagged_fields.insert(facts::REFUSES_SECURE_TAG, vec![refuses].into());
     }
 
     let access = context.access.clone();

@@ -19,8 +19,8 @@ use tokio::sync::Notify;
 
 use super::handshake::{PeerRequest, PeerResponse};
 use super::send_request;
-pub(crate) use rules::SecurityAnnouncement;
 use rules::{ExchangeAction, SecretGrant};
+pub(crate) use rules::{SecureJoinCheck, SecurityAnnouncement};
 
 /// The first pause between two polls of the other servers' security state. It doubles while nothing changes.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
@@ -53,8 +53,18 @@ struct Rounds {
     record: Bytes,
     /// Whether the security policy in `record` has changed, and is still to be applied to this server.
     is_record_new: bool,
+    /// Whether this server has a leader, and has caught up with it.
+    is_in_sync: bool,
+    /// The result of the last poll for a new server with `--secure`.
+    join_check: SecureJoinCheck,
     /// Why the last round of [`SecretExchange::run`] has failed.
     problem: Option<String>,
+}
+
+impl Rounds {
+    const fn has_current_policy(&self) -> bool {
+        self.is_in_sync && !self.is_record_new
+    }
 }
 
 /// One server's side of the exchange of the cluster secret and the security policy.
@@ -96,6 +106,21 @@ impl SecretExchange {
         self.wake.notify_one();
     }
 
+    /// Records whether this server has caught up with a leader. The tree's policy must be passed on first.
+    pub fn set_in_sync(&self, is_in_sync: bool) {
+        self.state.lock().is_in_sync = is_in_sync;
+    }
+
+    /// Whether this server has caught up with a leader, and has applied the policy of its tree.
+    pub fn has_current_policy(&self) -> bool {
+        self.state.lock().has_current_policy()
+    }
+
+    /// Whether this server's `--secure` lets it join the servers of its command line.
+    pub fn join_check(&self) -> SecureJoinCheck {
+        if self.trust.options().secure { self.state.lock().join_check } else { SecureJoinCheck::Allowed }
+    }
+
     /// The number of servers that the exchange polls, including this server; 0 while a member is still
     /// replaying its log, and so doesn't know the membership.
     pub fn listed(&self) -> usize {
@@ -115,6 +140,8 @@ impl SecretExchange {
 
     fn announcement(&self) -> Option<SecurityAnnouncement> {
         let state = self.state.lock();
+        // A standalone server is about to apply its `--secure`.
+        let is_securing = state.list.addresses.len() == 1 && self.trust.is_open_despite_flag();
         let policy = self.trust.policy();
         Some(SecurityAnnouncement {
             key: self.key.get()?.public().to_vec(),
@@ -122,8 +149,10 @@ impl SecretExchange {
             is_supplied: self.trust.origin() == SecretOrigin::Supplied,
             is_local: self.trust.mode() == Mode::Local,
             secret_ids: policy.as_ref().map(|policy| policy.secret.ids()).unwrap_or_default(),
-            epoch: policy.map_or(0, |policy| policy.epoch),
+            epoch: policy.as_ref().map_or(0, |policy| policy.epoch),
             is_required: self.trust.mode() == Mode::Required,
+            was_opened: Some(policy.is_some_and(|policy| policy.was_opened)),
+            is_catching_up: !state.has_current_policy() || is_securing,
             peer_tls: self.trust.peer_tls(),
             is_member: state.list.is_membership,
             is_witness: self.is_witness,
@@ -186,6 +215,7 @@ impl SecretExchange {
         let listed = poll(&list, &own).await;
         self.state.lock().is_complete =
             listed.iter().all(|other| other.as_ref().is_some_and(SecurityAnnouncement::has_secret));
+        self.state.lock().join_check = SecureJoinCheck::of(&listed);
 
         let mut grants = Vec::new();
         for action in rules::decide(&own, self.trust.origin(), &listed) {
@@ -367,7 +397,8 @@ mod tests {
         });
         let mut to: SecurityAnnouncement = serde_json::from_value(released).unwrap();
         assert!(!to.grants[0].is_hpke);
-        let policy = Policy { epoch: 1, mode: Mode::Open, secret: ClusterSecret::generate() };
+        let policy =
+            Policy { epoch: 1, mode: Mode::Open, was_opened: false, secret: ClusterSecret::generate() };
         let grant = seal_grant(&sender, &to, &policy).unwrap();
         assert_eq!((grant.is_hpke, old.open(sender.public(), &grant.sealed)), (false, Some(policy.encode())));
 

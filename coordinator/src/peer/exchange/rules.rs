@@ -32,6 +32,12 @@ pub(crate) struct SecurityAnnouncement {
     pub secret_ids: Vec<String>,
     pub epoch: u64,
     pub is_required: bool,
+    /// Whether an operator has opened the cluster; `None` if the server's version doesn't record that.
+    #[serde(default)]
+    pub was_opened: Option<bool>,
+    /// Whether the server's policy may be outdated, because it has not caught up with a leader.
+    #[serde(default)]
+    pub is_catching_up: bool,
     /// Whether the server's security mode is `local`: only its own machine can connect, so it needs no
     /// cluster secret for itself. Such a server takes part in the exchange only because another server of its
     /// ensemble is exposed.
@@ -71,7 +77,37 @@ pub(super) enum ExchangeAction<'a> {
     Raise(PeerTls),
 }
 
+/// Whether a new server with `--secure` may join the servers that it polls.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum SecureJoinCheck {
+    /// No member has responded with its cluster's current policy.
+    #[default]
+    Pending,
+    Allowed,
+    /// The cluster is open, and no operator has opened it.
+    Refused,
+}
+
+impl SecureJoinCheck {
+    pub(super) fn of(listed: &[Option<SecurityAnnouncement>]) -> Self {
+        let members = || listed.iter().flatten().filter(|other| other.is_member);
+        if members().any(|member| !member.is_open_by_default()) {
+            Self::Allowed
+        } else if members().any(|member| !member.is_catching_up) {
+            Self::Refused
+        } else {
+            Self::Pending
+        }
+    }
+}
+
 impl SecurityAnnouncement {
+    /// Whether the server is known to be open without an operator's command. For a changed policy of an older
+    /// version, only the policy itself tells.
+    fn is_open_by_default(&self) -> bool {
+        !self.is_required && (self.epoch == 0 || self.was_opened == Some(false))
+    }
+
     pub fn has_secret(&self) -> bool {
         !self.secret_ids.is_empty()
     }
@@ -186,4 +222,30 @@ fn safe_peer_tls(own: &SecurityAnnouncement, listed: &[Option<SecurityAnnounceme
     // A server with a stricter setting has seen all servers agree to it, or has followed a server that did.
     // The setting is never relaxed, so following that server needs no response from the others.
     agreed.max(reached.unwrap_or_default())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::SecureJoinCheck::{Allowed, Pending, Refused};
+    use super::*;
+
+    #[test]
+    fn only_a_member_with_the_current_policy_refuses_a_secure_server() {
+        let open = SecurityAnnouncement { is_member: true, ..SecurityAnnouncement::default() };
+        let changed = |was_opened| SecurityAnnouncement { epoch: 2, was_opened, ..open.clone() };
+        let required = SecurityAnnouncement { is_required: true, ..open.clone() };
+        let behind = SecurityAnnouncement { is_catching_up: true, ..open.clone() };
+
+        for (listed, expected) in [
+            (vec![None, Some(SecurityAnnouncement::default())], Pending),
+            (vec![Some(behind.clone())], Pending),
+            (vec![Some(behind), Some(open.clone())], Refused),
+            (vec![Some(changed(Some(false)))], Refused),
+            (vec![Some(changed(Some(true)))], Allowed),
+            (vec![Some(changed(None))], Allowed),
+            (vec![Some(open.clone()), Some(required)], Allowed),
+        ] {
+            assert_eq!(SecureJoinCheck::of(&listed), expected, "{listed:?}");
+        }
+    }
 }

@@ -47,6 +47,16 @@ impl TrustError {
     }
 }
 
+/// The refusal to start a server with `--secure` in a cluster that is open by default.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+#[error(
+    "--secure: the cluster is open, and this flag doesn't secure a cluster that exists. First remove the flag \
+     (or LOGGOS_SECURE, or `secure` in the config file), and start the server again. Then take the steps of \
+     \"Securing a running cluster\" in docs/guides/securing-a-cluster.md: give servers that listen only on \
+     loopback `--names localhost`, create users, and run `loggos security required`"
+)]
+pub struct OpenClusterError;
+
 /// Why a text is not a cluster secret.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]

@@ -45,12 +45,26 @@ fn released_state(epoch: u64) -> String {
     format!(r#"{{"epoch":{epoch},"mode":"required","peer_tls":"required","origin":"received"}}"#)
 }
 
+/// That file as this version writes it. Older versions ignore the further field.
+fn current_state(epoch: u64) -> String {
+    released_state(epoch).replace('}', r#","was_opened":false}"#)
+}
+
 /// The policy of an open cluster, and the two that secure it.
 fn policies() -> [Policy; 3] {
-    let open = Policy { epoch: 1, mode: Mode::Open, secret: ClusterSecret::generate() };
-    let first_step = Policy { epoch: 2, mode: Mode::Required, secret: open.secret.replacing([].into()) };
-    let second_step =
-        Policy { epoch: 3, mode: Mode::Required, secret: first_step.secret.supersede_previous() };
+    let open = Policy { epoch: 1, mode: Mode::Open, was_opened: false, secret: ClusterSecret::generate() };
+    let first_step = Policy {
+        epoch: 2,
+        mode: Mode::Required,
+        was_opened: false,
+        secret: open.secret.replacing([].into()),
+    };
+    let second_step = Policy {
+        epoch: 3,
+        mode: Mode::Required,
+        was_opened: false,
+        secret: first_step.secret.supersede_previous(),
+    };
     [open, first_step, second_step]
 }
 
@@ -77,7 +91,7 @@ fn a_crash_at_any_write_leaves_the_secret_with_its_epoch_and_mode() {
             assert_eq!(start(&dir).policy().as_ref(), expected, "{crash}");
 
             if in_change > 0 {
-                assert_eq!(read(&dir, "security.json"), released_state(new.epoch), "{crash}");
+                assert_eq!(read(&dir, "security.json"), current_state(new.epoch), "{crash}");
                 assert_eq!(read(&dir, SECRET_FILE), *new.secret.to_text(), "{crash}");
             }
         }
@@ -94,7 +108,8 @@ fn a_server_goes_on_with_a_secret_whose_move_has_failed() {
         failing_after(writes, || trust.apply(&first_step)).unwrap();
         assert_eq!(trust.policy().as_ref(), Some(&first_step));
 
-        let opened = Policy { epoch: 3, mode: Mode::Open, secret: first_step.secret.clone() };
+        let opened =
+            Policy { epoch: 3, mode: Mode::Open, was_opened: false, secret: first_step.secret.clone() };
         trust.apply(&opened).unwrap();
         assert_eq!(start(&dir).policy(), Some(opened));
     }
@@ -125,8 +140,11 @@ fn a_secret_that_the_operator_writes_wins_over_an_interrupted_change() {
 
         let secret = ClusterSecret::generate();
         write(&dir, SECRET_FILE, &secret.to_text());
-        assert_eq!(start(&dir).policy(), Some(Policy { epoch: 2, mode: Mode::Required, secret }));
-        assert_eq!(read(&dir, "security.json"), released_state(2));
+        assert_eq!(
+            start(&dir).policy(),
+            Some(Policy { epoch: 2, mode: Mode::Required, was_opened: false, secret })
+        );
+        assert_eq!(read(&dir, "security.json"), current_state(2));
     }
 }
 

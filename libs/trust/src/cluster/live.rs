@@ -15,7 +15,7 @@ use super::error::TrustError;
 use super::exchange_key::ExchangeKey;
 use super::files::{Found, SecurityFiles};
 use super::notice::Notice;
-use super::policy::{Mode, Policy};
+use super::policy::{Mode, Policy, infer_was_opened};
 use super::secret::ClusterSecret;
 use super::state::{PeerTls, SecretOrigin, Stored};
 
@@ -35,7 +35,8 @@ pub struct TrustOptions {
     /// Whether no server has ever come up on this directory, so that a wrong supplied secret can be
     /// corrected.
     pub is_unused: bool,
-    /// Whether a new cluster is to require TLS and logins.
+    /// Whether the server must serve nobody without TLS and a login, unless an operator has opened its
+    /// cluster.
     pub secure: bool,
     /// Whether other machines can connect.
     pub is_exposed: bool,
@@ -85,6 +86,10 @@ impl Trust {
         {
             stored.mode = Mode::Open;
         }
+        if stored.was_opened.is_none() {
+            let infer = |secret| infer_was_opened(stored.epoch, stored.mode, secret);
+            stored.was_opened = Some(own.as_ref().is_some_and(infer));
+        }
 
         // The stored secret wins, because a rotation outdates the supplied file. It may be replaced only
         // while no server has come up with it, as after a first start with the wrong file.
@@ -122,7 +127,7 @@ impl Trust {
             ..TrustOptions::default()
         };
         let trust = Self(Arc::new(Shared { options, ..Shared::default() }));
-        trust.apply(&Policy { epoch: 0, mode, secret }).expect("nothing is written, and the names are valid");
+        trust.apply(&Policy::initial(mode, secret)).expect("nothing is written, and the names are valid");
         trust
     }
 
@@ -163,6 +168,7 @@ impl Trust {
         Some(Policy {
             epoch: stored.epoch,
             mode: stored.mode,
+            was_opened: stored.was_opened == Some(true),
             secret: credentials.as_ref()?.secret().clone(),
         })
     }
@@ -177,9 +183,16 @@ impl Trust {
         self.0.exchange_key.get_or_init(ExchangeKey::generate)
     }
 
-    /// Whether the server was started with `--secure`, and its cluster is open all the same.
+    /// Whether the cluster needs no logins, and no operator has asked for that with `loggos security open`.
+    pub fn is_open_by_default(&self) -> bool {
+        let stored = self.0.state.read().stored;
+        stored.mode != Mode::Required && stored.was_opened != Some(true)
+    }
+
+    /// Whether the server was started with `--secure`, and the policy that it knows is
+    /// [open by default](Self::is_open_by_default). Such a server must serve no client.
     pub fn is_open_despite_flag(&self) -> bool {
-        self.0.options.secure && self.mode() != Mode::Required
+        self.0.options.secure && self.is_open_by_default()
     }
 
     /// Passes a failed login on to the audit log, unless too many wait.
@@ -201,11 +214,35 @@ impl Trust {
         self.0.noticed.notified().await;
     }
 
-    /// Puts `--secure` into effect, unless an operator has changed the cluster's policy since.
+    /// Puts `--secure` into effect on a server that belongs to no cluster yet.
     pub fn secure_if_requested(&self) -> Result<(), TrustError> {
         self.change(&|stored, _| {
             if self.0.options.secure && stored.epoch == 0 {
                 stored.mode = Mode::Required;
+            }
+        })
+    }
+
+    /// Undoes [`secure_if_requested`](Self::secure_if_requested), so that the server can join an open cluster
+    /// when it starts without the flag.
+    pub fn undo_secure(&self) -> Result<(), TrustError> {
+        self.change(&|stored, _| {
+            stored.mode = Mode::Open;
+            stored.peer_tls = PeerTls::Off;
+        })
+    }
+
+    /// Puts `--secure` into effect on the only server of its cluster, unless an operator has opened that.
+    pub fn secure_standalone(&self) -> Result<(), TrustError> {
+        if !self.is_open_despite_flag() {
+            return Ok(());
+        }
+
+        self.change(&|stored, _| {
+            stored.mode = Mode::Required;
+            // A rotation has left its open policy in the registry, which would apply again at the same epoch.
+            if stored.epoch > 0 {
+                stored.epoch += 1;
             }
         })
     }
@@ -226,6 +263,7 @@ impl Trust {
             if policy.epoch >= stored.epoch {
                 stored.epoch = policy.epoch;
                 stored.mode = policy.mode;
+                stored.was_opened = Some(policy.was_opened);
                 if secret.is_none() {
                     stored.origin = SecretOrigin::Received;
                 }

@@ -35,7 +35,7 @@ mod tests;
 pub use authority::{Authority, IssuedCertificate};
 pub use backoff::Backoff;
 pub use credentials::{Credentials, SERVER_ALPN, any_server};
-pub use error::{SecretError, TrustError};
+pub use error::{OpenClusterError, SecretError, TrustError};
 pub use exchange_key::{ExchangeKey, LegacyExchangeKey};
 pub use files::{AUTHORITY_FILE, ReplaceFile, SECRET_FILE, SecurityFiles};
 pub use live::{Trust, TrustOptions};

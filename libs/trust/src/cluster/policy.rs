@@ -22,6 +22,9 @@ const PURPOSE: &str = "policy";
 const ADDRESSED: &str = "addressed";
 /// The context under which the previous secret vouches for a recipient's public key.
 const RECIPIENT: &str = "recipient";
+/// The last line of an encoded policy, for [`Policy::was_opened`]. Older versions read it as a comment.
+const OPENED: &[u8] = b"#loggos-opened-1\n";
+const NEVER_OPENED: &[u8] = b"#loggos-never-opened-1\n";
 
 /// What a cluster demands of its clients.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -53,6 +56,9 @@ pub struct Policy {
     pub epoch: u64,
     /// `Open` or `Required`.
     pub mode: Mode,
+    /// Whether an operator has ever opened the cluster with `loggos security open`. That overrides
+    /// `--secure`.
+    pub was_opened: bool,
     /// The secret.
     pub secret: ClusterSecret,
 }
@@ -80,21 +86,38 @@ struct Record {
     recipient_keys: Vec<String>,
 }
 
+/// [`Policy::was_opened`] for a policy of 0.9.0 or older, which doesn't record it. Rotations are the only
+/// changes of a cluster that has always been open, so any further change was a change of the mode.
+pub(super) fn infer_was_opened(epoch: u64, mode: Mode, secret: &ClusterSecret) -> bool {
+    mode == Mode::Open && epoch > secret.rotation_steps()
+}
+
 impl Policy {
+    /// The policy of a cluster that no command has changed yet.
+    pub const fn initial(mode: Mode, secret: ClusterSecret) -> Self {
+        Self { epoch: 0, mode, was_opened: false, secret }
+    }
+
     /// The unencrypted form.
     pub fn encode(&self) -> Zeroizing<Vec<u8>> {
         let is_required = u8::from(self.mode == Mode::Required);
-        Zeroizing::new(
-            [&[is_required][..], &self.epoch.to_be_bytes(), self.secret.to_text().as_bytes()].concat(),
-        )
+        let opened = if self.was_opened { OPENED } else { NEVER_OPENED };
+        let secret = self.secret.to_text();
+        Zeroizing::new([&[is_required][..], &self.epoch.to_be_bytes(), secret.as_bytes(), opened].concat())
     }
 
     /// Reads the unencrypted form.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let (is_required, rest) = bytes.split_first()?;
-        let (epoch, secret) = rest.split_first_chunk()?;
+        let (epoch, text) = rest.split_first_chunk()?;
+        let epoch = u64::from_be_bytes(*epoch);
         let mode = if *is_required == 0 { Mode::Open } else { Mode::Required };
-        Some(Self { epoch: u64::from_be_bytes(*epoch), mode, secret: ClusterSecret::parse(secret).ok()? })
+        let secret = ClusterSecret::parse(text).ok()?;
+
+        let is_recorded = text.ends_with(OPENED) || text.ends_with(NEVER_OPENED);
+        let was_opened =
+            if is_recorded { text.ends_with(OPENED) } else { infer_was_opened(epoch, mode, &secret) };
+        Some(Self { epoch, mode, was_opened, secret })
     }
 
     /// The record for the registry.

@@ -164,6 +164,12 @@ impl ClusterSecret {
         !self.superseded.is_empty()
     }
 
+    /// The number of policy changes that have made this secret: two for each finished rotation, and one for
+    /// a rotation in progress.
+    pub(super) fn rotation_steps(&self) -> u64 {
+        2 * self.retired.len() as u64 + u64::from(self.is_rotating())
+    }
+
     /// A new secret that still trusts the current one.
     pub fn rotated(&self) -> Self {
         let previous = Some(self.current.clone());

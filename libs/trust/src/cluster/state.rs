@@ -37,4 +37,6 @@ pub(super) struct Stored {
     pub mode: Mode,
     pub peer_tls: PeerTls,
     pub origin: SecretOrigin,
+    /// See [`Policy::was_opened`](super::policy::Policy::was_opened). `None` in a file of 0.9.0 or older.
+    pub was_opened: Option<bool>,
 }

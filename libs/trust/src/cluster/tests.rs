@@ -54,11 +54,30 @@ fn no_user_name_makes_a_server() {
 #[test]
 fn a_policy_opens_only_for_the_secrets_that_it_trusts() {
     let old = ClusterSecret::generate();
-    let policy = Policy { epoch: 3, mode: Mode::Required, secret: old.rotated() };
+    let policy = Policy { epoch: 3, mode: Mode::Required, was_opened: false, secret: old.rotated() };
     assert_eq!(Policy::open(&policy.seal(), &old).as_ref(), Some(&policy));
     assert_eq!(Policy::open(&policy.seal(), &old.for_witness()), None);
-    let by_old = Policy { epoch: 4, mode: Mode::Open, secret: old };
+    let by_old = Policy { epoch: 4, mode: Mode::Open, was_opened: false, secret: old };
     assert_eq!(Policy::open(&by_old.seal(), &policy.secret), None);
+}
+
+#[test]
+fn only_an_opening_counts_as_one_also_in_a_policy_of_an_older_version() {
+    let was_opened_by_old_version = |epoch: u64, secret: &ClusterSecret| {
+        let bytes = [&[0][..], &epoch.to_be_bytes(), secret.to_text().as_bytes()].concat();
+        Policy::decode(&bytes).unwrap().was_opened
+    };
+
+    let mut secret = ClusterSecret::generate();
+    for epoch in 0..6 {
+        assert!(!was_opened_by_old_version(epoch, &secret), "{epoch} steps of rotations");
+        assert!(was_opened_by_old_version(epoch + 1, &secret), "and one other change");
+        for was_opened in [false, true] {
+            let policy = Policy { epoch: 3, mode: Mode::Open, was_opened, secret: secret.clone() };
+            assert_eq!(Policy::decode(&policy.encode()), Some(policy));
+        }
+        secret = if secret.is_rotating() { secret.without_previous() } else { secret.rotated() };
+    }
 }
 
 fn identify(secret: &ClusterSecret, certificate: &IssuedCertificate) -> Option<Subject> {
@@ -84,7 +103,8 @@ fn a_replacement_opens_only_for_its_recipients() {
     let old = ClusterSecret::generate();
     let [server, witness, former] = [(); 3].map(|()| ExchangeKey::generate());
     let recipient = |key: &ExchangeKey, is_witness| Recipient { key: key.public().to_vec(), is_witness };
-    let policy = Policy { epoch: 1, mode: Mode::Required, secret: old.replacing([].into()) };
+    let policy =
+        Policy { epoch: 1, mode: Mode::Required, was_opened: false, secret: old.replacing([].into()) };
     let record = policy.seal_for(&[recipient(&server, false), recipient(&witness, true)]);
     assert_eq!(Policy::open_as(&record, &old, &server).as_ref(), Some(&policy));
     assert_eq!(Policy::open_as(&record, &old.for_witness(), &witness), Some(policy.for_witness()));
@@ -105,7 +125,8 @@ fn a_replacement_lists_its_recipients_for_holders_of_the_old_secret() {
     let old = ClusterSecret::generate();
     let [server, witness, restarted] = [(); 3].map(|()| ExchangeKey::generate());
     let recipient = |key: &ExchangeKey, is_witness| Recipient { key: key.public().to_vec(), is_witness };
-    let policy = Policy { epoch: 1, mode: Mode::Required, secret: old.replacing([].into()) };
+    let policy =
+        Policy { epoch: 1, mode: Mode::Required, was_opened: false, secret: old.replacing([].into()) };
     let record = policy.seal_for(&[recipient(&server, false), recipient(&witness, true)]);
 
     assert!(Policy::is_addressed_to(&record, &old, server.public()));

@@ -115,7 +115,6 @@ kinds! {
     MinInsyncReplicas = "min_insync_replicas",
     MissingReplicas = "missing_replicas",
     OneReplica = "one_replica",
-    Security = "security",
     TopicDefaults = "topic_defaults",
     Uncompressed = "uncompressed",
     Unflushed = "unflushed",

@@ -30,7 +30,7 @@ pub fn required_policy(
         (Some(own), None) if own.mode == Mode::Required => own.secret,
         _ => return Err(RebuildError::NoSecret),
     };
-    Ok(Some(Policy { epoch, mode: Mode::Required, secret }))
+    Ok(Some(Policy { epoch, mode: Mode::Required, was_opened: false, secret }))
 }
 
 /// Refuses to seal the registry's policy with a secret that other brokers may have replaced since.

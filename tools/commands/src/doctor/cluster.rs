@@ -10,10 +10,9 @@ use loggos_inspect::model::health::Overview;
 use loggos_inspect::model::humanize::{count, joined, some_of};
 use loggos_inspect::model::quorum::secret_for_new_server;
 use loggos_inspect::{BlindSpot, Finding, Inspector, Kind, Severity};
-use loggos_protocol::facts::{Query, UNSECURED_TAG};
+use loggos_protocol::facts::Query;
 use loggos_protocol::ids::{BrokerId, TopicName};
 use loggos_protocol::kafka::corruption::MissingOffsets;
-use loggos_protocol::kafka::messages::DescribeClusterRequest;
 use loggos_protocol::tiering::{StoreFacts, TierQuery};
 use loggos_registry::clock;
 use loggos_runtime::options::{Bootstrap, BootstrapError};
@@ -45,8 +44,6 @@ pub struct Survey {
     topics: BTreeMap<TopicName, Topic>,
     voters: Option<usize>,
     missing: Vec<(BrokerId, MissingOffsets)>,
-    /// The brokers that run with `--secure` in an open cluster.
-    unsecured: Vec<BrokerId>,
     tier: Option<StoreFacts>,
     #[serde(skip)]
     pub has_stuck_uploads: bool,
@@ -75,7 +72,6 @@ impl Survey {
             let mut clock_skews_ms = BTreeMap::new();
             let mut broker_configs = BTreeMap::new();
             let mut missing = Vec::new();
-            let mut unsecured = Vec::new();
             let mut unconfirmed_clocks = Vec::new();
             let mut quarantined = Vec::new();
 
@@ -88,9 +84,6 @@ impl Survey {
 
                 let missing_here = corruption::missing_offsets(inspector, id).await.unwrap_or_default();
                 missing.extend(missing_here.into_iter().map(|one| (id, one)));
-                if is_unsecured(inspector, id).await {
-                    unsecured.push(id);
-                }
 
                 let configs = inspector.all_configs(ConfigOwner::Broker(id)).await;
                 broker_configs.insert(id, config::changed(&configs));
@@ -113,7 +106,6 @@ impl Survey {
                 topics,
                 voters,
                 missing,
-                unsecured,
                 tier: tiering.store().cloned(),
                 has_stuck_uploads: tiering.has_stuck_uploads(),
                 group_offsets: inspector.group_offsets(),
@@ -243,15 +235,6 @@ impl Survey {
             let finding = format!("brokers run versions {}", some_of(&versions));
             checks.push(Check::warning(Kind::Versions, finding, "finish the upgrade"));
         }
-
-        if !self.unsecured.is_empty() {
-            let finding = format!(
-                "the cluster is open to anybody, without a login, although these brokers have --secure: {}",
-                self.overview.hosts.brokers(&self.unsecured)
-            );
-            let remedy = "finish on a server's machine: `loggos security required`";
-            checks.push(Check::error(Kind::Security, finding, remedy));
-        }
         checks
     }
 
@@ -342,11 +325,4 @@ async fn clock_skew_ms(inspector: &Inspector, broker: BrokerId) -> Option<i64> {
     let before = clock::now().raw();
     let theirs = inspector.facts(broker, &Query::default()).await?.now.raw();
     Some(before.saturating_sub(theirs).max(theirs.saturating_sub(clock::now().raw())).max(0))
-}
-
-async fn is_unsecured(inspector: &Inspector, broker: BrokerId) -> bool {
-    let request =
-        DescribeClusterRequest::default().with_unknown_tagged_field(UNSECURED_TAG, bytes::Bytes::new());
-    let response = inspector.send(broker, &request).await;
-    response.is_some_and(|response| response.unknown_tagged_fields.contains_key(&UNSECURED_TAG))
 }

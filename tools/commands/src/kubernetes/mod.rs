@@ -5,11 +5,13 @@
 //! |---|---|
 //! | `pod` | a server's options from its pod's ordinal |
 //! | `scaling` | drains the brokers that a lower `replicas` removes |
+//! | `secure_check` | refuses `secure=true` while the cluster is open |
 //! | `declared` | topics, users and ACLs from the values, for the mechanism of `loggos apply` |
 
 mod declared;
 mod pod;
 mod scaling;
+mod secure_check;
 
 use std::io::Write;
 use std::path::PathBuf;
@@ -24,7 +26,7 @@ use loggos_runtime::terminal;
 pub enum Command {
     /// Run `loggos serve` with the role, the broker id and the addresses of a StatefulSet's pod
     Serve(pod::Options),
-    /// Move all replicas off the brokers that a lower number of pods removes
+    /// Check an upgrade, and move all replicas off the brokers that a lower number of pods removes
     Drain(scaling::Drain),
     /// Wait for the brokers, then create or update the declared topics, users and ACLs
     Apply {

@@ -15,6 +15,8 @@ use loggos_runtime::options::Bootstrap;
 use loggos_runtime::terminal;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::secure_check;
+
 /// Greater ids are assigned by the registry.
 const ORDINAL_MAX: i32 = 1000;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -70,7 +72,13 @@ impl Drain {
         self.check_voters()?;
 
         match self.target.connect().await {
-            Ok((admin, _)) => self.target.drain(&admin).await,
+            Ok((admin, _)) => {
+                // A lone server secures itself when it restarts with the flag.
+                if self.secure && self.target.replicas > 1 {
+                    secure_check::check(admin.cluster()).await?;
+                }
+                self.target.drain(&admin).await
+            }
             // This upgrade may be the repair.
             Err(Failure::Failed(why)) if self.may_be_down && self.is_harmless() => {
                 Ok(writeln!(terminal::stdout(), "going on, since no broker is removed: {why}")?)

@@ -73,7 +73,7 @@ impl Target {
         let own = access.server.take().filter(|own| !own.secret().is_witness()).ok_or_else(|| {
             Failure::Usage(
                 "found no cluster secret: run this on a server's machine, as a user who can read its --data-dir. A coordinator makes \
-                 its secret when all its servers run this version; servers on loopback need --secure, and a witness has none"
+                 its secret when all its servers run this version; servers on loopback need `--names localhost`, and a witness has none"
                     .to_owned(),
             )
         })?;
@@ -92,7 +92,7 @@ impl Target {
         })?;
 
         // This policy only gives the connection its secret. The stored one replaces it, if there is one.
-        let mut policy = Policy { epoch: 0, mode: Mode::Open, secret: credentials.secret().clone() };
+        let mut policy = Policy::initial(Mode::Open, credentials.secret().clone());
         let options =
             TrustOptions { coordinator_config: self.coordinator_config.clone(), ..TrustOptions::default() };
         let trust = Trust::open(options).map_err(Failure::failed)?;

@@ -102,7 +102,10 @@ pub async fn run(options: Options) -> Result<(), Failure> {
     }
     match replacement {
         Some(replacement) => replacement.run(cluster, &options.target).await?,
-        None => cluster.change(Policy { mode, ..cluster.policy.clone() }).await?,
+        None => {
+            let was_opened = cluster.policy.was_opened || mode == Mode::Open;
+            cluster.change(Policy { mode, was_opened, ..cluster.policy.clone() }).await?;
+        }
     }
     Ok(writeln!(terminal::unescaped_stdout(), "the mode is now {mode}")?)
 }
