@@ -128,6 +128,30 @@ fn a_stop_ships_what_was_written_before_it_and_reports_the_rest() {
 }
 
 #[test]
+fn a_stop_sends_no_half_line_of_a_stream_with_a_mask() {
+    let server = Server::start(&STEADY);
+    let bootstrap = server.bootstrap();
+    let dir = Scratch::new();
+    let socket = "listen = 'tcp:127.0.0.1:0'";
+    let masked = format!("{socket}\nmask = ['[0-9]{{4}}']");
+    configure(&dir, &bootstrap, &format!("[[lines]]\n{socket}\n[[lines]]\n{masked}\n[[syslog]]\n{masked}"));
+    dir.ok(&format!("topic create logs --bootstrap {bootstrap}"));
+
+    let (agent, addresses) = start(&dir);
+    let _streams = [0, 1, 2].map(|index| {
+        let mut stream = TcpStream::connect(listener(&addresses, index)).expect("it listens");
+        stream.write_all(format!("whole\nhalf {index}").as_bytes()).expect("sent");
+        stream
+    });
+    eventually("the whole lines are read", || status(&addresses)["records_read"] == 3);
+    let log = stop(agent);
+    assert_eq!(log.matches("cut off within a line").count(), 2, "{log}");
+
+    let found = records(&bootstrap, "logs", 4);
+    assert_eq!(values(&found), ["whole", "whole", "whole", "half 0"]);
+}
+
+#[test]
 fn a_stop_in_an_outage_reports_the_size_of_the_backlog() {
     let dir = Scratch::new();
     configure(

@@ -234,13 +234,24 @@ pub struct Files {
     #[serde(default)]
     pub long_lines: LongLines,
     /// How long a last line waits for its newline, in milliseconds; 0 waits until the file is finished.
-    #[serde(default = "five_seconds")]
-    pub newline_wait_ms: u64,
+    /// Its default depends on `mask`.
+    pub newline_wait_ms: Option<u64>,
 }
 
 impl Files {
     pub fn with_paths(paths: Vec<String>) -> Self {
         serde_json::from_value(serde_json::json!({ "paths": paths })).expect("all other keys have defaults")
+    }
+
+    /// How long a last line waits for its newline; without a time, until the file is finished.
+    pub fn newline_wait(&self) -> Option<Duration> {
+        match self.newline_wait_ms {
+            Some(0) => None,
+            Some(ms) => Some(Duration::from_millis(ms)),
+            // A buffered writer can pause within a secret, and no mask matches the half that it has written.
+            None if !self.mask.is_empty() => None,
+            None => Some(text::NEWLINE_WAIT),
+        }
     }
 }
 
@@ -373,10 +384,6 @@ const fn by_host() -> Key {
 
 const fn one_second() -> u64 {
     1_000
-}
-
-const fn five_seconds() -> u64 {
-    5_000
 }
 
 const fn ten_seconds() -> u64 {
@@ -619,6 +626,18 @@ mod tests {
             let config: Config = toml::from_str(text).expect("a configuration");
             assert_eq!(config.check_values().expect_err("invalid").0, key);
         }
+    }
+
+    #[test]
+    fn by_default_only_an_input_without_a_mask_sends_half_a_line() {
+        let wait = |keys: &str| {
+            let input: Files = toml::from_str(&format!("paths = []\n{keys}")).expect("a section");
+            input.newline_wait().map(|wait| wait.as_millis())
+        };
+        assert_eq!(wait("drop = ['a']"), Some(5_000));
+        assert_eq!(wait("newline-wait-ms = 0"), None);
+        assert_eq!(wait("mask = ['a']"), None);
+        assert_eq!(wait("mask = ['a']\nnewline-wait-ms = 7"), Some(7));
     }
 
     #[test]

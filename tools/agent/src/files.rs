@@ -243,6 +243,7 @@ impl Follower {
                     self.tail.report_unlocated();
                     self.tail.flush_records();
                     self.collect_output()?;
+                    self.report_unfinished_lines();
                 }
                 self.end_scan();
                 return self.send_rest();
@@ -258,6 +259,18 @@ impl Follower {
             if self.polls.tick() {
                 self.poll()?;
             }
+        }
+    }
+
+    /// Names each file whose last line `--once` leaves unsent, since there may be no later run.
+    fn report_unfinished_lines(&self) {
+        for path in self.tail.unfinished_files() {
+            log_loss!(
+                WARN,
+                path = &**path,
+                "the file's unfinished line is kept until a later run finds its newline; to send it as it is, \
+                 which can expose a part of a secret, set newline-wait-ms above 0"
+            );
         }
     }
 

@@ -10,7 +10,7 @@ use regex::bytes::{Regex, RegexBuilder};
 
 /// The group of a mask pattern that is masked instead of the whole match.
 const SECRET_GROUP: &str = "secret";
-const MASK_BYTE: u8 = b'*';
+pub const MASK_BYTE: u8 = b'*';
 /// What patterns see for a byte that isn't UTF-8.
 const INVALID_STAND_IN: u8 = b'_';
 /// A long text is split only when this much beyond the split is known, so that a match can span the split.

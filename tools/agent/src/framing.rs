@@ -80,6 +80,11 @@ impl Framer {
         Some(Frame { text: if last { trimmed(text) } else { text }, first, last })
     }
 
+    /// Whether a message waits for its end, once [`next`](Self::next) has no frame.
+    pub fn is_pending(&self) -> bool {
+        !self.buffer.is_empty()
+    }
+
     /// Whether the filter drops the message of the last frame.
     pub const fn is_dropped(&self) -> bool {
         self.is_dropped

@@ -125,7 +125,7 @@ impl Input {
                 format: files.format,
                 multiline: multiline?,
                 multiline_wait: Duration::from_millis(files.multiline_wait_ms),
-                newline_wait: unless_zero(files.newline_wait_ms),
+                newline_wait: files.newline_wait(),
                 limit: config.max_record_bytes,
                 long_lines: files.long_lines,
                 filter: Filter::new(&files.drop, &files.mask)?,

@@ -1,5 +1,6 @@
 //! A record between an input and the brokers, and the position that its delivery advances.
 
+use std::borrow::Cow;
 use std::fmt::Write;
 use std::sync::Arc;
 use std::time::Instant;
@@ -87,6 +88,11 @@ impl Stamp {
         let host = Bytes::copy_from_slice(host.as_bytes());
         let path = Bytes::copy_from_slice(path.as_bytes());
         Self { topic, host, path, key, fixed: Arc::clone(fixed) }
+    }
+
+    /// The file, listener or unit that the records come from.
+    pub fn path(&self) -> Cow<'_, str> {
+        String::from_utf8_lossy(&self.path)
     }
 
     /// Begins a batch of records that share their `time`.

@@ -32,6 +32,11 @@ impl Lines {
         }
         records
     }
+
+    /// Whether a line waits for its end.
+    pub fn is_pending(&self) -> bool {
+        self.framer.is_pending() || self.assembler.holds_line()
+    }
 }
 
 #[cfg(test)]

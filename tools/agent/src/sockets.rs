@@ -27,6 +27,7 @@ use crate::item::{Item, ItemBatch, Stamp, Stamper};
 use crate::kernel_drops::KernelDrops;
 use crate::lines::Lines;
 use crate::listener::{Format, Socket};
+use crate::loss::log_loss;
 use crate::status::{Status, add};
 use crate::syslog;
 use crate::text::Rules;
@@ -91,6 +92,22 @@ impl Outlet {
             stamper.item(record.text, record.offset, flag)
         });
         items.collect()
+    }
+
+    /// Drops the unfinished line of a stream that was cut off before its end, if the input has masks: they
+    /// can't match a part of a secret, and the rest will never come. Returns whether it was dropped.
+    fn drop_half_line(&self) -> bool {
+        if !self.rules.filter.has_masks() {
+            return false;
+        }
+
+        add(&self.status.records_dropped, 1);
+        log_loss!(
+            WARN,
+            path = &*self.stamp.path(),
+            "a stream was cut off within a line, which is dropped because its input has a mask"
+        );
+        true
     }
 }
 
@@ -246,12 +263,16 @@ async fn read_stream(
         let outcome = tokio::select! {
             biased;
             outcome = stream.read(&mut chunk) => outcome,
-            () = &mut closed => Ok(0),
+            () = &mut closed => Err(io::ErrorKind::ConnectionAborted.into()),
         };
-        let count = outcome.unwrap_or_else(|error| {
-            tracing::debug!(%error, "a sender's connection broke; what it has sent is shipped");
-            0
-        });
+        if let Err(error) = &outcome {
+            tracing::debug!(%error, "a sender's connection was cut off");
+            if (lines.is_pending() || messages.is_pending()) && current.get().drop_half_line() {
+                return;
+            }
+        }
+
+        let count = outcome.unwrap_or(0);
         let Some((outlet, permit)) = current.reserve().await else { return };
 
         let mut items = Vec::new();
@@ -359,6 +380,10 @@ pub fn read_stdin(outlet: &Outlet, closing: &PipeReader) -> io::Result<()> {
         };
 
         let is_readable = !waited_for[0].revents().is_empty();
+        if !is_readable && lines.is_pending() && outlet.drop_half_line() {
+            return Ok(());
+        }
+
         let outcome = if is_readable { stdin.read(&mut chunk) } else { Ok(0) };
         let count = match outcome {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,

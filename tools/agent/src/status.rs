@@ -80,7 +80,7 @@ numbers! {
         "Records sent again because it wasn't known whether they had arrived";
     records_refused: Counter(Count) = "Records dropped because brokers reject them";
     records_spooled: Counter(Count) = "Records that went through the spool";
-    records_dropped: Counter(Count) = "Records lost to a full or corrupt spool, a full socket buffer or a vacuumed journal";
+    records_dropped: Counter(Count) = "Records lost to a full or corrupt spool, a full socket buffer, a masked stream that was cut off, or a vacuumed journal";
     records_filtered: Counter(Count) = "Records left out by a drop pattern, or by unit or priority";
     timestamps_replaced: Counter(Count) = "Times that a record was sent with another timestamp than its own";
     spool_full: Gauge(Number) = "1 while some topic's spool is full, so that records wait or are dropped";

@@ -23,10 +23,13 @@ pub use self::framer::{Encoding, Framer};
 use crate::file_identity::GenerationId;
 use crate::filter::Filter;
 
+/// How long a writer is expected to take for the rest of a line.
+pub const NEWLINE_WAIT: Duration = Duration::from_secs(5);
+
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Format {
-    /// The first line decides.
+    /// A file's first two lines that aren't empty decide.
     #[default]
     Auto,
     /// Lines without a container's envelope.
@@ -76,6 +79,12 @@ impl Rules {
             long_lines: LongLines::Split,
             filter,
         }
+    }
+
+    /// Whether a multi-line record waits for an unfinished line that hasn't grown for `idle`, and may
+    /// continue the record. A mask may span both, so the record waits even if no timeout ends the line.
+    pub fn record_awaits_line(&self, idle: Duration) -> bool {
+        self.newline_wait.is_some() || (self.filter.has_masks() && idle < NEWLINE_WAIT)
     }
 }
 

@@ -53,6 +53,23 @@ fn half_a_line_can_wait_for_the_next_run() {
 }
 
 #[test]
+fn an_input_with_a_mask_keeps_half_a_line_and_names_its_file() {
+    let mut site = Site::with("[[files]]\npaths = ['*.log']\nfrom = 'end'\nmask = ['[0-9]{4}']", &[]);
+    site.sh(r"printf 'old\ncard 1' >a.log; echo old >b.log").once();
+
+    let (is_ok, log) = site.sh(r"printf '234\ncard 567' >>a.log").try_once();
+    assert!(
+        is_ok && log.contains("unfinished line") && log.contains("a.log") && !log.contains("b.log"),
+        "{log}"
+    );
+    site.gets("a.log", ["card ****"]);
+
+    let (is_ok, log) = site.sh("echo 8 >>a.log").try_once();
+    assert!(is_ok && !log.contains("WARN"), "{log}");
+    site.gets("a.log", ["card ****"]);
+}
+
+#[test]
 fn a_stack_trace_stays_whole_across_a_rotation_and_a_restart() {
     let mut site =
         Site::with("[[files]]\npaths = ['a']\nmultiline = '^\\d'\nmultiline-wait-ms = 600000", &[]);

@@ -5,8 +5,9 @@ use std::os::unix::net::UnixDatagram;
 use std::process::Command;
 
 use loggos_harness::{STEADY, Server, binary, eventually, released_binary, root};
+use serde_json::{Value, json};
 
-use super::header;
+use super::{Site, header};
 use crate::support::agent::Agent;
 use crate::support::scratch::{Scratch, records, values};
 
@@ -42,6 +43,32 @@ fn the_spool_and_checkpoints_of_a_release_repeat_and_skip_nothing() {
     assert_eq!(values(&found), ["2001", "2002", "spooled from stdin", "2003", "of a new file"]);
     let has_id = Vec::from_iter(found.iter().map(|record| header(record, "file-id").is_some()));
     assert_eq!(has_id, [false, false, false, true, true]);
+}
+
+#[test]
+fn a_file_that_a_release_has_taken_for_plain_is_examined_again() {
+    let entry = r#"{"log":"text\n","stream":"stdout","time":"2025-06-01T10:00:03Z"}"#;
+    let mut site = Site::new("*.log");
+    site.sh(&format!("printf '%s\n' torn '{entry}' >docker.log; printf '%s\n' 1 2 >plain.log")).once();
+    site.add("docker.log", ["torn", "text"]).add("plain.log", [1, 2]);
+
+    // This is how 0.9.0 saved both files.
+    let path = site.dir.path().join("state/files.checkpoints");
+    let mut released = String::new();
+    for line in fs::read_to_string(&path).expect("the state").lines().filter(|line| !line.is_empty()) {
+        let (_checksum, json) = line.split_once(' ').expect("a checkpoint");
+        let mut checkpoint: Value = serde_json::from_str(json).expect("JSON");
+        if let Some(assembler) = checkpoint.pointer_mut("/2/cursor/assembler") {
+            *assembler = json!({ "detected": "plain" });
+        }
+        let json = checkpoint.to_string();
+        released += &format!("{:08x} {json}\n", crc32fast::hash(json.as_bytes()));
+    }
+    assert!(released.contains(r#""detected":"plain""#));
+    fs::write(path, released).expect("our file");
+
+    site.sh(&format!("printf '%s\n' '{entry}' | tee -a docker.log >>plain.log")).once();
+    site.add("docker.log", ["text"]).gets("plain.log", [entry]);
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! What the end of a run waits for, and what it leaves. Pure.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,7 +26,8 @@ impl<D: Disk> Tail<D> {
     pub fn awaits_record(&self, begun_by: Duration, deadline: Duration) -> bool {
         self.polled_logs().any(|log| {
             let Some(input) = &log.input else { return false };
-            !log.awaits_newline() && log.cursor.assembler.ends_record_by(&input.rules, begun_by, deadline)
+            let awaits_line = log.holds_line() && input.rules.record_awaits_line(Duration::ZERO);
+            !awaits_line && log.cursor.assembler.ends_record_by(&input.rules, begun_by, deadline)
         })
     }
 
@@ -49,6 +51,19 @@ impl<D: Disk> Tail<D> {
             (lines + log.cursor.assembler.held_bytes(begun_by)) as u64
         });
         held.sum()
+    }
+
+    /// The files whose last line no timeout sends, and which so waits for a later run.
+    pub fn unfinished_files(&self) -> BTreeSet<&Arc<str>> {
+        let mut paths = BTreeSet::new();
+        for log in self.followed_logs().filter(|log| log.holds_line() && !log.awaits_newline()) {
+            let files = log.cursor.files.iter().filter(|file| file.awaits_newline());
+            paths.extend(files.map(|file| &file.at.path));
+            if log.cursor.assembler.holds_line() {
+                paths.insert(&log.path);
+            }
+        }
+        paths
     }
 
     /// The paths that may have unread lines in files that aren't identified yet. A log that has failed is

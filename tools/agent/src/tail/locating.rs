@@ -14,13 +14,14 @@ use super::listing::{DistantFile, Listing, Reach, Sibling, family_of};
 use super::log::{Cursor, FileState, Log, Saved, Sighting};
 use super::names::Stamp;
 use super::ownership::{Claim, logs_with_inode};
-use super::{Change, Output, Save, Tail};
+use super::{CHUNK, Change, Output, Save, Tail};
 use crate::file_identity::{
-    COMPRESSION_MAGIC_LIMIT, Disk, FileId, FileStat, Fingerprint, has_compressed_name, has_compression_magic,
-    uncompressed_name,
+    self, COMPRESSION_MAGIC_LIMIT, Disk, FileId, FileStat, Fingerprint, has_compressed_name,
+    has_compression_magic, uncompressed_name,
 };
 use crate::input::{Input, select};
 use crate::pattern::split;
+use crate::text::Framer;
 use crate::unread::Reason;
 
 /// A log whose files were deleted is removed after this time.
@@ -56,7 +57,8 @@ impl<D: Disk> Tail<D> {
                 cursor.too_old = at.len > 0 && input.ignore_older.is_some_and(|limit| age > limit);
                 if cursor.too_old || (input.from_end && self.is_newly_selected(&at.path)) {
                     let print = Fingerprint::take(at, at.len, &mut self.disk)?;
-                    cursor.add(at.clone(), print, FileState::Live, self.now);
+                    let framer = self.framer_at_end(at, &print, &input)?;
+                    cursor.add(at.clone(), print, FileState::Live, self.now).framer = framer;
                 } else {
                     cursor.add(at.clone(), Fingerprint::default(), FileState::Live, self.now);
                     cursor.cutoff = Some(self.unseen_since);
@@ -80,6 +82,26 @@ impl<D: Disk> Tail<D> {
 
         self.read_on(&at.path, input);
         Ok(())
+    }
+
+    /// The framer for a file that is read from its end. With masks it holds the file's unfinished line, since
+    /// no mask would match a secret in the rest of that line alone.
+    fn framer_at_end(&mut self, at: &FileStat, print: &Fingerprint, input: &Input) -> io::Result<Framer> {
+        let mut framer = Framer::default();
+        if !input.rules.filter.has_masks() || print.is_blank() || print.is_packed {
+            return Ok(framer);
+        }
+
+        let head = file_identity::read(&mut self.disk, at, print.head.start(), print.head.len())?;
+        framer.prepare(input.encoding, &head);
+
+        let start = at.len.saturating_sub(CHUNK as u64);
+        let last = file_identity::read(&mut self.disk, at, start, (at.len - start) as usize)?;
+        // A file that ends in zeros has space that is preallocated, and no line that goes on at its end.
+        if !last.ends_with(&[0; 4]) {
+            framer.push(start, &last, drop);
+        }
+        Ok(framer)
     }
 
     /// Whether this run's first scan is finding a path that no earlier run would have followed.

@@ -507,11 +507,14 @@ impl Log {
         self.cursor.files.iter().any(|file| file.state == FileState::Missing && file.denial.is_none())
     }
 
+    /// Whether a line waits for its end.
+    pub fn holds_line(&self) -> bool {
+        self.cursor.assembler.holds_line() || self.cursor.files.iter().any(Generation::awaits_newline)
+    }
+
     /// Whether a line waits for its end, and will be sent without it after a time.
     pub fn awaits_newline(&self) -> bool {
-        self.input.as_ref().is_some_and(|input| input.rules.newline_wait.is_some())
-            && (self.cursor.assembler.holds_line()
-                || self.cursor.files.iter().any(Generation::awaits_newline))
+        self.input.as_ref().is_some_and(|input| input.rules.newline_wait.is_some()) && self.holds_line()
     }
 
     /// Whether a file is yet to be located.

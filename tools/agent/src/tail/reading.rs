@@ -15,7 +15,7 @@ use super::log::{Archived, Cursor, FileState, Generation, Role};
 use super::losses::Loss;
 use crate::file_identity::{self, Disk, HEAD_LIMIT, Span, trim_zeros};
 use crate::input::Input;
-use crate::text::{Framer, Records};
+use crate::text::{Assembler, Format, Framer, Records};
 
 /// How long a missing file is searched for.
 const MISSING_WAIT: Duration = Duration::from_secs(2);
@@ -23,6 +23,8 @@ const MISSING_WAIT: Duration = Duration::from_secs(2);
 const REWRITE_WAIT: Duration = Duration::from_secs(60);
 /// This many zero bytes in a row are a hole or preallocated space, and no text.
 const ZERO_RUN: usize = 8;
+/// A file's format is looked for in at most this many bytes that were read before.
+const EXAMINATION_LIMIT: u64 = 1 << 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
@@ -109,8 +111,10 @@ impl Turn<'_> {
             }
         }
 
-        let awaits_line = self.cursor.files.iter().any(Generation::awaits_newline);
-        if !awaits_line || self.input.rules.newline_wait.is_none() {
+        let delays_records = |file: &Generation| {
+            file.awaits_newline() && self.input.rules.record_awaits_line(self.now.saturating_sub(file.grown))
+        };
+        if !self.cursor.files.iter().any(delays_records) {
             self.cursor.assembler.expire(&self.input.rules, self.now, &mut self.records);
         }
         Ok(Outcome::CaughtUp)
@@ -162,6 +166,13 @@ impl Turn<'_> {
             file.framer = Framer::default();
             file.at_end = true;
             return Ok(true);
+        }
+
+        let is_plain_by_first_line = self.input.rules.format == Format::Auto
+            && self.cursor.reading == file.serial
+            && self.cursor.assembler.is_plain_by_first_line();
+        if is_plain_by_first_line && count > overlap {
+            self.cursor.assembler.adopt_format(&examine_start(file, self.input, self.disk)?);
         }
 
         file.at_end = count < buffer.len();
@@ -295,6 +306,30 @@ fn check_head(file: &mut Generation, input: &Input, disk: &mut dyn Disk) -> io::
         file.is_head_checked = true;
     }
     Ok(is_intact)
+}
+
+/// Reads a file's first lines again, at most up to its position. Returns an assembler that has seen them.
+fn examine_start(file: &Generation, input: &Input, disk: &mut dyn Disk) -> io::Result<Assembler> {
+    let start = file.print.head.start();
+    let end = file.print.position().min(start + EXAMINATION_LIMIT);
+    let mut framer = Framer::default();
+    let mut assembler = Assembler::default();
+
+    for position in (start..end).step_by(HEAD_LIMIT) {
+        let bytes = file_identity::read(disk, &file.at, position, HEAD_LIMIT.min((end - position) as usize))?;
+        if position == start {
+            framer.prepare(input.encoding, &bytes);
+        }
+
+        let mut sent_before = Records::default();
+        framer.push(position, &bytes, |fragment| {
+            assembler.push(&input.rules, Duration::ZERO, fragment, &mut sent_before);
+        });
+        if !assembler.is_undecided() {
+            break;
+        }
+    }
+    Ok(assembler)
 }
 
 /// Moves the position to the data after a run of zeros. It stays before zeros at the end, which may yet be

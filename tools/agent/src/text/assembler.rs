@@ -3,11 +3,15 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::container::{self, Envelope, Stream};
 use super::{Flag, Format, Fragment, LongLines, Record, Records, Rules};
 use crate::file_identity::GenerationId;
+
+/// How many of a file's lines may show its format. The first may be a torn or trimmed entry.
+const DECIDING_LINES: u8 = 2;
 
 /// The unfinished records of one log.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -16,7 +20,12 @@ pub struct Assembler {
     /// The generation that the next fragments come from.
     #[serde(skip)]
     pub generation: Option<GenerationId>,
+    /// The format of the last entry among the deciding lines of the log's files, or `Auto` if there was none.
+    /// Only releases up to 0.9.0 saved `Plain`, by the first line alone.
     detected: Format,
+    /// How many deciding lines of the present file have passed.
+    #[serde(rename = "examined")]
+    examined_lines: u8,
     /// Set while a runtime's line comes in several fragments: its envelope, and whether it is final.
     #[serde(skip_serializing_if = "Option::is_none")]
     entry: Option<(Box<Envelope>, bool)>,
@@ -99,11 +108,9 @@ impl Assembler {
             text = [&front[..], &text[..]].concat().into();
         }
 
-        // Each file of a plain log is examined anew: the line that decided may have been the rest of a
-        // runtime's.
-        let is_undecided = self.detected == Format::Auto || (offset == 0 && self.detected == Format::Plain);
-        if is_undecided {
-            self.detected = if text.is_empty() { Format::Auto } else { container::detect(&text) };
+        let is_deciding = rules.format == Format::Auto && self.is_undecided();
+        if is_deciding {
+            self.examine(&text, ends_line);
         }
         let format = if rules.format == Format::Auto { self.detected } else { rules.format };
 
@@ -120,6 +127,9 @@ impl Assembler {
         });
         if !ends_line {
             self.entry.clone_from(&entry);
+        }
+        if entry.is_none() && (is_deciding || format == Format::Docker) {
+            text = container::mask_damaged_entry(text, &rules.filter);
         }
 
         let ends_line = ends_line && entry.as_ref().is_none_or(|(_, is_final)| *is_final);
@@ -143,6 +153,38 @@ impl Assembler {
         self.streams.retain(Buffer::is_in_use);
     }
 
+    /// Whether the next line may still change the format of the present file.
+    pub const fn is_undecided(&self) -> bool {
+        self.examined_lines < DECIDING_LINES
+    }
+
+    /// Whether an earlier release has taken the present file for plain, which its second line may disprove.
+    pub fn is_plain_by_first_line(&self) -> bool {
+        self.detected == Format::Plain
+    }
+
+    /// Takes over the format that `other` has found in the first lines of the present file.
+    pub const fn adopt_format(&mut self, other: &Self) {
+        self.detected = other.detected;
+        self.examined_lines = other.examined_lines;
+    }
+
+    /// Looks for an entry in a fragment of a deciding line.
+    fn examine(&mut self, text: &Bytes, ends_line: bool) {
+        if text.is_empty() || self.entry.is_some() {
+            return;
+        }
+
+        // A line that comes in parts doesn't count, since it may be an entry although no part of it parses.
+        let continues_line = |buffer: &Buffer| buffer.stream.is_none() && buffer.is_within_line();
+        if let Some(format) = container::detect(text) {
+            self.detected = format;
+            self.examined_lines = DECIDING_LINES;
+        } else if ends_line && !self.streams.iter().any(continues_line) {
+            self.examined_lines += 1;
+        }
+    }
+
     /// Passes on the line that the last fragment left open.
     pub fn flush_line(&mut self, rules: &Rules, out: &mut Records) {
         let stream = self.entry.as_ref().map(|(envelope, _)| envelope.stream);
@@ -155,6 +197,11 @@ impl Assembler {
     pub fn next_file(&mut self, rules: &Rules, out: &mut Records) {
         self.flush_line(rules, out);
         self.partial_envelope = Vec::new();
+
+        self.examined_lines = 0;
+        if self.is_plain_by_first_line() {
+            self.detected = Format::Auto;
+        }
 
         let stream = self.entry.take().map(|(envelope, _)| envelope.stream);
         for buffer in &mut self.streams {
@@ -179,7 +226,8 @@ impl Assembler {
             if now >= buffer.grown.saturating_add(rules.newline_wait.unwrap_or(Duration::MAX)) {
                 buffer.flush_line(rules, out);
             }
-            let awaits_line = buffer.line.is_some() && rules.newline_wait.is_some();
+            let awaits_line =
+                buffer.line.is_some() && rules.record_awaits_line(now.saturating_sub(buffer.grown));
             if !awaits_line && now >= buffer.grown.saturating_add(rules.multiline_wait) {
                 buffer.flush_record(rules, out);
             }
@@ -225,8 +273,12 @@ impl Assembler {
 }
 
 impl Buffer {
+    const fn is_within_line(&self) -> bool {
+        self.line.is_some() || self.split.is_some()
+    }
+
     const fn is_in_use(&self) -> bool {
-        self.line.is_some() || self.split.is_some() || self.record.is_some()
+        self.is_within_line() || self.record.is_some()
     }
 
     fn push(&mut self, rules: &Rules, part: Record, ends_line: bool, out: &mut Records) {

@@ -1,11 +1,12 @@
 //! Parses what container runtimes write around each line: the CRI format and Docker's `json-file`. Pure.
 
 use bytes::Bytes;
+use memchr::memmem;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::Format;
-use crate::filter::Filter;
+use crate::filter::{Filter, MASK_BYTE};
 
 /// No runtime writes a longer time, stream and tags before a line's text.
 const CRI_ENVELOPE_LIMIT: usize = 128;
@@ -86,11 +87,9 @@ pub struct Entry {
     pub is_final: bool,
 }
 
-pub fn detect(line: &Bytes) -> Format {
-    [Format::Cri, Format::Docker]
-        .into_iter()
-        .find(|format| parse(*format, line).is_some())
-        .unwrap_or(Format::Plain)
+/// The format in which a line is an entry, if there is one.
+pub fn detect(line: &Bytes) -> Option<Format> {
+    [Format::Cri, Format::Docker].into_iter().find(|format| parse(*format, line).is_some())
 }
 
 /// Parses a line; `None` if it isn't in that format.
@@ -165,6 +164,53 @@ fn docker(line: &[u8]) -> Option<Entry> {
     }
     let envelope = Envelope { stream, time, attrs: attrs.map(|attrs| attrs.to_string()) };
     Some(Entry { envelope, text: log.into(), is_final })
+}
+
+/// Masks a line that doesn't parse, if it seems to hold a torn or trimmed entry of Docker's. Such a line is
+/// sent as it is, and JSON's escapes would hide its secrets from the masks.
+pub fn mask_damaged_entry(line: Bytes, filter: &Filter) -> Bytes {
+    let has_key = |key: &str| memmem::find(&line, key.as_bytes()).is_some();
+    if !filter.has_masks() || !(has_key(r#""log":"#) || has_key(r#""stream":"#)) {
+        return line;
+    }
+
+    // For each byte of the text, the bytes of the line that stand for it.
+    let mut text = Vec::new();
+    let mut sources = Vec::new();
+    let mut at = 0;
+    while at < line.len() {
+        let start = at;
+        if let Some((character, length)) = json_escape(&line[at..]) {
+            text.extend_from_slice(character.as_bytes());
+            at += length;
+        } else {
+            text.push(line[at]);
+            at += 1;
+        }
+        sources.resize(text.len(), start..at);
+    }
+
+    let masked_as_is = filter.mask(line.clone());
+    let mut masked = masked_as_is.to_vec();
+    for (byte, source) in filter.mask(text.into()).into_iter().zip(sources) {
+        if byte == MASK_BYTE {
+            masked[source].fill(MASK_BYTE);
+        }
+    }
+
+    // Unless the escapes hide a secret, the other patterns get to see the original text, as for any line.
+    if masked_as_is == masked { line } else { masked.into() }
+}
+
+/// The character of the escape with which `text` begins, and the length of that escape.
+fn json_escape(text: &[u8]) -> Option<(String, usize)> {
+    let length = match text {
+        [b'\\', b'u', ..] => 6,
+        [b'\\', ..] => 2,
+        _ => return None,
+    };
+    let quoted = [b"\"", text.get(..length)?, b"\""].concat();
+    Some((serde_json::from_slice(&quoted).ok()?, length))
 }
 
 #[cfg(test)]

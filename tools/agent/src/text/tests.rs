@@ -134,6 +134,76 @@ fn the_streams_of_a_container_are_joined_separately() {
     expect(&rules(None, 99, LongLines::Split), format!("{own}\n"), &[own]);
 }
 
+fn docker_entry(text: &str) -> String {
+    format!("{}\n", serde_json::json!({ "log": format!("{text}\n"), "stream": "stdout", "time": TIME }))
+}
+
+fn cri_entry(text: &str) -> String {
+    format!("{TIME} stdout F {text}\n")
+}
+
+#[test]
+fn a_file_is_plain_only_if_neither_of_its_first_two_lines_is_an_entry() {
+    let rules = rules(None, 999, LongLines::Split);
+    for entry in [docker_entry, cri_entry] {
+        let (a, b) = (entry("a"), entry("b"));
+        expect(&rules, format!("torn\n{a}{b}"), &["torn", "a", "b"]);
+        expect(&rules, format!("\n\0\0\ntorn\n\r\n{a}{b}"), &["", "", "torn", "", "a", "b"]);
+        expect(&rules, format!("{a}torn\ntorn\n{b}"), &["a", "torn", "torn", "b"]);
+        expect(&rules, format!("one\ntwo\n{a}"), &["one", "two", a.trim_end()]);
+
+        // The writer pauses within the second line.
+        let (front, back) = a.split_at(9);
+        let texts = decode_with_pauses(&rules, &["torn\n", front, back, &b]);
+        assert_eq!(texts.last().unwrap(), "b");
+    }
+}
+
+#[test]
+fn each_file_of_a_log_is_examined_anew() {
+    let rules = rules(None, 999, LongLines::Split);
+    let mut assembler = Assembler::default();
+    let mut out = Records::default();
+
+    for file in ["a\nb\n".to_owned(), format!("\0c\n{}", docker_entry("d")), format!("e\n{}", cri_entry("f"))]
+    {
+        assembler.next_file(&rules, &mut out);
+        Framer::default()
+            .push(0, file.as_bytes(), |line| assembler.push(&rules, Duration::ZERO, line, &mut out));
+    }
+    assert_eq!(Vec::from_iter(out.list.iter().map(|record| &record.text)), ["a", "b", "c", "d", "e", "f"]);
+}
+
+#[test]
+fn the_escapes_of_a_damaged_entry_hide_no_secret() {
+    let masks = [r#""key":"(?<secret>[^"]*)""#, "<pin>(?<secret>.*)</pin>"].map(String::from);
+    let rules = Rules { filter: Filter::new(&[], &masks).unwrap(), ..rules(None, 999, LongLines::Split) };
+    let text = r#"it says {"key":"hunter2"} <pin>hunter3</pin>"#;
+    let entry = docker_entry(text).replace('<', r"\u003c");
+
+    let trimmed = (1..entry.find('y').unwrap()).map(|length| entry[length..].to_owned());
+    let torn = (1..entry.find("key").unwrap()).map(|length| format!("{}{entry}", &entry[..length]));
+    for damaged in trimmed.chain(torn) {
+        let masked = damaged.trim_end().replace("hunter2", "*******").replace("hunter3", "*******");
+        let whole = r#"it says {"key":"*******"} <pin>*******</pin>"#;
+        expect(&rules, format!("{damaged}{entry}{damaged}"), &[&masked, whole, &masked]);
+    }
+}
+
+#[test]
+fn with_a_mask_a_record_waits_a_while_for_a_line_that_waits_for_ever() {
+    let rules = Rules { newline_wait: None, ..filtering(Some(r"^\S"), 99, LongLines::Split) };
+    let mut assembler = Assembler::default();
+    let mut out = Records::default();
+    let file = format!("{}{TIME} stdout P  key=sec\n", cri_entry("a"));
+    Framer::default().push(0, file.as_bytes(), |line| assembler.push(&rules, Duration::ZERO, line, &mut out));
+
+    assembler.expire(&rules, rules.multiline_wait, &mut out);
+    assert_eq!(out.list, []);
+    assembler.expire(&rules, NEWLINE_WAIT * 100, &mut out);
+    assert_eq!(Vec::from_iter(out.list.iter().map(|record| &record.text)), ["a"]);
+}
+
 #[test]
 fn the_filter_sees_whole_records_without_their_envelope() {
     let lines = ["DEBUG a", " at b", "INFO key=secret", "DEBUG key=secret", "INFO c", " key=secret DEBUG"];
