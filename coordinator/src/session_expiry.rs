@@ -110,13 +110,6 @@ impl SessionExpiry {
         Some(session)
     }
 
-    /// The remaining time and the sessions of each bucket.
-    pub fn deadlines(&self, now: Duration) -> Vec<(Duration, Vec<SessionId>)> {
-        let now = now.saturating_sub(self.stalled);
-        let left = |bucket: u64| tick_end(bucket).saturating_sub(now);
-        self.buckets.iter().map(|(bucket, all)| (left(*bucket), all.iter().copied().collect())).collect()
-    }
-
     pub fn len(&self) -> usize {
         self.sessions.len()
     }

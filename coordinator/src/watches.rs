@@ -221,18 +221,8 @@ impl ZkWatchManager {
 
     /// How many different paths are watched.
     pub fn path_count(&self) -> usize {
-        self.paths().len()
-    }
-
-    /// Every watched path with its watchers, in order.
-    pub fn paths(&self) -> BTreeMap<&str, BTreeSet<ConnectionId>> {
-        let mut paths: BTreeMap<&str, BTreeSet<ConnectionId>> = BTreeMap::new();
-        for (connection, own) in &self.by_connection {
-            for (_, path) in &own.watches {
-                paths.entry(path).or_default().insert(*connection);
-            }
-        }
-        paths
+        let watches = self.by_connection.values().flat_map(|own| &own.watches);
+        BTreeSet::from_iter(watches.map(|(_, path)| path)).len()
     }
 
     fn take(&mut self, kind: WatchKind, path: &str, recipients: &mut WatchRecipients) {

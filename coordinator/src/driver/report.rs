@@ -1,7 +1,6 @@
 //! Collects the figures for four-letter words and gauges from the replica and the driver's components.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use loggos_protocol::address;
 use loggos_protocol::network::NetworkProblem;
@@ -63,19 +62,6 @@ impl Driver {
             }
             FourLetterWord::Dirs => {
                 report.file_bytes = ledger::file_bytes(&FsDisk, &replica.options.data_dir)
-            }
-            FourLetterWord::Dump => {
-                let sessions = tree.sessions();
-                report.session_ids = sessions
-                    .iter()
-                    .map(|(session, timeout_ms)| (session.raw(), Duration::from_millis((*timeout_ms).into())))
-                    .collect();
-                report.expiries = self.sessions.deadlines(replica);
-                report.owners = sessions
-                    .iter()
-                    .map(|(session, _)| (session.raw(), tree.ephemerals(*session, "/")))
-                    .filter(|(_, paths)| !paths.is_empty())
-                    .collect();
             }
             FourLetterWord::Hash => report.digest = tree.digest(),
             FourLetterWord::Conf => {

@@ -265,12 +265,4 @@ impl ZkSessionTracker {
         let paths = replica.tree.removable(time_ms.unwrap_or(i64::MIN), SWEEP_NODES);
         paths.into_iter().map(|path| TreeCommand::Remove { path }.encode()).collect()
     }
-
-    /// Session ids by their wall-clock deadline, for the four-letter word `dump`.
-    pub fn deadlines(&self, replica: &TreeReplica) -> Vec<(i64, Vec<i64>)> {
-        let wall = clocks().wall.raw();
-        let at = |left: Duration| wall.saturating_add(i64::try_from(left.as_millis()).unwrap_or(i64::MAX));
-        let deadlines = self.expiry.deadlines(replica.uptime()).into_iter();
-        deadlines.map(|(left, all)| (at(left), all.into_iter().map(SessionId::raw).collect())).collect()
-    }
 }

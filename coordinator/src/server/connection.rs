@@ -370,10 +370,10 @@ async fn respond_to_word(
     driver: &mpsc::Sender<DriverInput>,
 ) {
     // When authentication is required, only `ruok` and `isro` stay open to everybody, because health probes
-    // need them. The other four-letter words show paths, sessions and addresses, and need a server's
+    // need them. The other four-letter words show sessions and addresses, and need a server's
     // certificate.
-    let is_public =
-        trust.mode() != Mode::Required || matches!(word, FourLetterWord::Ruok | FourLetterWord::Isro);
+    let is_public = trust.mode() != Mode::Required
+        || matches!(word, FourLetterWord::Ruok | FourLetterWord::Isro | FourLetterWord::Refused(_));
     if !is_public && tls::subject(stream, trust.credentials()) != Some(Subject::Server) {
         send_text(stream, WORD_REFUSED).await;
         return;

@@ -4,7 +4,6 @@
 //! Source: ZooKeeper 3.9's `server/command`. kazoo compares `ruok` and reads the version from `envi` and
 //! `srvr`, go-zookeeper parses `srvr` and `cons`, and exporters parse `mntr`.
 
-use std::fmt::Write as _;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -33,15 +32,14 @@ pub(crate) enum FourLetterWord {
     Cons,
     Crst,
     Srst,
-    Dump,
     Dirs,
     Wchs,
-    Wchc,
-    Wchp,
     Hash,
     Gtmk,
     /// Sets the trace mask to the number that follows the word.
     Stmk(i64),
+    /// A word whose output would name nodes that ACLs hide. ZooKeeper refuses it by default too.
+    Refused(&'static str),
 }
 
 /// ZooKeeper's default trace mask. It is stored and reported, and has no effect: `--log` selects what is
@@ -61,14 +59,14 @@ impl FourLetterWord {
             b"cons" => Self::Cons,
             b"crst" => Self::Crst,
             b"srst" => Self::Srst,
-            b"dump" => Self::Dump,
             b"dirs" => Self::Dirs,
             b"wchs" => Self::Wchs,
-            b"wchc" => Self::Wchc,
-            b"wchp" => Self::Wchp,
             b"hash" => Self::Hash,
             b"gtmk" => Self::Gtmk,
             b"stmk" => Self::Stmk(0),
+            b"dump" => Self::Refused("dump"),
+            b"wchc" => Self::Refused("wchc"),
+            b"wchp" => Self::Refused("wchp"),
             _ => return None,
         })
     }
@@ -96,15 +94,6 @@ pub(crate) struct FourLetterReport {
     pub watched_paths: usize,
     pub descriptors: (u64, u64),
     pub clients: Vec<ConnectionReport>,
-    /// Each session that has ephemeral nodes, with their paths.
-    pub owners: Vec<(i64, Vec<String>)>,
-    /// The sessions grouped by when they will expire, as (milliseconds since 1970, session ids). Filled only
-    /// on the leader.
-    pub expiries: Vec<(i64, Vec<i64>)>,
-    /// All sessions with their timeouts.
-    pub session_ids: Vec<(i64, Duration)>,
-    /// Each watched path with its watchers' sessions.
-    pub watched: Vec<(String, Vec<i64>)>,
     /// The keys and values that `conf` shows.
     pub settings: Vec<(&'static str, String)>,
     /// The text of the ensemble's configuration, as `conf` shows it: a line for each server, and the
@@ -181,7 +170,7 @@ impl BufferStats {
     }
 }
 
-/// One connected client, as `cons`, `stat` and `dump` show it.
+/// One connected client, as `cons` and `stat` show it.
 #[derive(Clone, Debug)]
 pub(crate) struct ConnectionReport {
     pub peer: SocketAddr,
@@ -289,6 +278,7 @@ pub(crate) fn respond(word: FourLetterWord, report: &FourLetterReport) -> String
             | FourLetterWord::Envi
             | FourLetterWord::Gtmk
             | FourLetterWord::Stmk(_)
+            | FourLetterWord::Refused(_)
     );
     if !always && !report.serves() { NOT_SERVING.to_owned() } else { render(word, report) }
 }
@@ -333,7 +323,6 @@ pub(crate) fn render(word: FourLetterWord, report: &FourLetterReport) -> String 
         }
         FourLetterWord::Crst => "Connection stats reset.\n".to_owned(),
         FourLetterWord::Srst => "Server stats reset.\n".to_owned(),
-        FourLetterWord::Dump => dump(report),
         FourLetterWord::Dirs => {
             format!("datadir_size: {}\nlogdir_size: {}\n", report.file_bytes.0, report.file_bytes.1)
         }
@@ -341,13 +330,12 @@ pub(crate) fn render(word: FourLetterWord, report: &FourLetterReport) -> String 
             "{} connections watching {} paths\nTotal watches:{}\n",
             report.watching_connections, report.watched_paths, report.watches
         ),
-        FourLetterWord::Wchc => by_session(report),
-        FourLetterWord::Wchp => lines(report.watched.iter().flat_map(|(path, sessions)| {
-            std::iter::once(path.clone()).chain(sessions.iter().map(|session| format!("\t0x{session:x}")))
-        })),
         FourLetterWord::Hash => format!("{:x}\t{:x}\n", report.zxid, report.digest),
         FourLetterWord::Gtmk => report.trace_mask.to_string(),
         FourLetterWord::Stmk(mask) => mask.to_string(),
+        FourLetterWord::Refused(word) => {
+            format!("{word} is not executed because it is not in the whitelist.\n")
+        }
     }
 }
 
@@ -491,66 +479,6 @@ fn environment() -> String {
     format!("Environment:\n{}", lines(pairs.into_iter().map(|(key, value)| format!("{key}={value}"))))
 }
 
-fn dump(report: &FourLetterReport) -> String {
-    let mut text = "SessionTracker dump:\n".to_owned();
-    if report.expiries.is_empty() && !report.session_ids.is_empty() {
-        // Only the leader knows when the sessions will expire, so any other server lists the sessions with
-        // their timeouts instead.
-        let _ = writeln!(text, "Global Sessions({}):", report.session_ids.len());
-        for (session, timeout) in &report.session_ids {
-            let _ = writeln!(text, "0x{session:x}\t{}ms", timeout.as_millis());
-        }
-    } else {
-        let _ = writeln!(text, "Session Sets ({})/({}):", report.expiries.len(), report.session_ids.len());
-        for (at_ms, sessions) in &report.expiries {
-            let _ = writeln!(text, "{} expire at {}:", sessions.len(), date(*at_ms));
-            for session in sessions {
-                let _ = writeln!(text, "\t0x{session:x}");
-            }
-        }
-    }
-
-    let _ = writeln!(text, "ephemeral nodes dump:\nSessions with Ephemerals ({}):", report.owners.len());
-    for (session, paths) in &report.owners {
-        let _ = writeln!(text, "0x{session:x}:");
-        for path in paths {
-            let _ = writeln!(text, "\t{path}");
-        }
-    }
-
-    // ZooKeeper lists connections in sets by their expiry time. Here an idle connection has no timer of its
-    // own, and ends when its session expires. So each connection is shown as a set of one, with the time of
-    // its last activity plus its session timeout.
-    let count = report.clients.len();
-    let _ = writeln!(text, "Connections dump:\nConnections Sets ({count})/({count}):");
-    for client in &report.clients {
-        let timeout_ms = i64::try_from(client.timeout.as_millis()).unwrap_or(i64::MAX);
-        let end_ms = client.last.at_ms.max(client.since_ms).saturating_add(timeout_ms);
-        let _ = writeln!(text, "1 expire at {}:", date(end_ms));
-        let _ = writeln!(text, "\tip: /{} sessionId: 0x{:x}", client.peer, client.session);
-    }
-    text
-}
-
-/// A time as Java shows it, such as `Thu Jan 01 00:00:00 UTC 1970`.
-fn date(at_ms: i64) -> String {
-    let time = chrono::DateTime::from_timestamp_millis(at_ms.clamp(0, i64::from(u32::MAX) * 1000));
-    time.unwrap_or_default().format("%a %b %d %H:%M:%S UTC %Y").to_string()
-}
-
-fn by_session(report: &FourLetterReport) -> String {
-    let mut sessions: std::collections::BTreeMap<i64, Vec<&str>> = std::collections::BTreeMap::new();
-    for (path, watchers) in &report.watched {
-        for session in watchers {
-            sessions.entry(*session).or_default().push(path);
-        }
-    }
-    lines(sessions.into_iter().flat_map(|(session, paths)| {
-        std::iter::once(format!("0x{session:x}"))
-            .chain(paths.into_iter().map(|path| format!("\t{path}")).collect::<Vec<_>>())
-    }))
-}
-
 fn lines(all: impl Iterator<Item = String>) -> String {
     all.fold(String::new(), |mut text, line| {
         text.push_str(&line);
@@ -594,7 +522,6 @@ mod tests {
                 FourLetterWord::Mntr,
                 FourLetterWord::Conf,
                 FourLetterWord::Cons,
-                FourLetterWord::Dump,
                 FourLetterWord::Wchs,
             ] {
                 assert_eq!(respond(word, &report), NOT_SERVING, "{word:?}");
@@ -607,17 +534,6 @@ mod tests {
                 render(FourLetterWord::Mntr, &report).contains("zk_server_state"),
                 "operators get more over HTTP"
             );
-        }
-    }
-
-    #[test]
-    fn dates_are_javas() {
-        for (at_ms, shown) in [
-            (0, "Thu Jan 01 00:00:00 UTC 1970"),
-            (951_782_400_000, "Tue Feb 29 00:00:00 UTC 2000"),
-            (1_798_761_599_999, "Thu Dec 31 23:59:59 UTC 2026"),
-        ] {
-            assert_eq!(date(at_ms), shown);
         }
     }
 

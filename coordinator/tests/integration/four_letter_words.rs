@@ -82,8 +82,6 @@ async fn speaks_as_zookeeper(address: &str) {
         ("crst", "Connection stats reset."),
         ("srst", "Server stats reset."),
         ("dirs", "datadir_size: #\nlogdir_size: #"),
-        ("wchc", "#\n\t/watched"),
-        ("wchp", "/watched\n\t#"),
     ] {
         assert_eq!(shape(&send_word(address, word).await), expected, "{word}");
     }
@@ -100,15 +98,6 @@ async fn speaks_as_zookeeper(address: &str) {
         line.contains(&format!("sid={session},lop=EXIS,est=")) && line.contains(",to=10000,lcxid=0x2,"),
         "{line}"
     );
-    let dump = send_word(address, "dump").await;
-    let headings = [
-        "SessionTracker dump:\nSession Sets (",
-        " expire at ",
-        "ephemeral nodes dump:\n",
-        "Connections dump:\nConnections Sets (",
-    ];
-    let positions = headings.map(|heading| dump.find(heading));
-    assert!(positions.iter().all(Option::is_some) && positions.is_sorted(), "{dump}");
     let conf = send_word(address, "conf").await;
     for key in ["dataDirSize", "dataLogSize", "clientPortListenBacklog", "maxClientCnxns", "serverId"] {
         assert!(conf.lines().any(|line| line.starts_with(&format!("{key}="))), "{key}: {conf}");
@@ -117,8 +106,6 @@ async fn speaks_as_zookeeper(address: &str) {
     assert_eq!(send_word(address, "stmk\0\0\0\0\0\0\0\u{2}").await, "2");
     assert_eq!(send_word(address, "gtmk").await, "2");
     assert_eq!(send_word(address, "stmk\0\0\0\0\0\0\u{1}2").await, "306");
-    assert!(send_word(address, "wchc").await.starts_with(&format!("{session}\n\t/watched\n")));
-    assert!(send_word(address, "wchp").await.starts_with(&format!("/watched\n\t{session}\n")));
     let monitor = send_word(address, "mntr").await;
     for key in KEYS {
         assert!(value(&monitor, key).is_some(), "{key}: {monitor}");
@@ -211,7 +198,6 @@ async fn operators_get_their_texts() {
         ("mntr", "zk_znode_count\t".to_owned()),
         ("envi", "zookeeper.version=3.".to_owned()),
         ("conf", "maxSessionTimeout=".to_owned()),
-        ("dump", format!("0x{:x}", own.session.raw())),
         ("cons", format!("sid=0x{:x}", own.session.raw())),
         ("wchs", "Total watches:0".to_owned()),
     ] {
@@ -220,6 +206,15 @@ async fn operators_get_their_texts() {
         let text = raw.text().await;
         let allowed = !text.contains("not in the whitelist");
         assert!(text.contains(&part) || !allowed, "{word}: {text}");
+    }
+}
+
+#[tokio::test]
+async fn words_that_would_name_nodes_are_refused_as_by_zookeeper() {
+    let server = Server::start_of_our_own(|_| {}).await;
+    for word in ["dump", "wchc", "wchp"] {
+        let refusal = format!("{word} is not executed because it is not in the whitelist.\n");
+        assert_eq!(send_word(server.address(), word).await, refusal);
     }
 }
 

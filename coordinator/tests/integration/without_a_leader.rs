@@ -47,9 +47,7 @@ async fn monitors_see_that_a_server_has_lost_the_others() {
     let left = survivor(&mut ensemble).await;
     let address = ensemble.address(left);
     wait_for_output(&address, "srvr", NOT_SERVING).await;
-    for word in
-        ["stat", "mntr", "conf", "cons", "dump", "wchs", "wchc", "wchp", "dirs", "crst", "srst", "hash"]
-    {
+    for word in ["stat", "mntr", "conf", "cons", "wchs", "dirs", "crst", "srst", "hash"] {
         assert_eq!(send_word(&address, word).await, NOT_SERVING, "{word}");
     }
     assert_eq!([send_word(&address, "ruok").await, send_word(&address, "isro").await], ["imok", "null"]);

@@ -33,7 +33,8 @@ fn registry_users_are_confined_to_their_subtrees_and_others_get_nothing() {
     let (server, address) = with_users(&scratch);
     let (own, port) = (server.as_server(), address.parse().unwrap());
     assert_eq!([four_letter(port, "ruok"), four_letter(port, "isro")], ["imok", "rw"]);
-    assert!(four_letter(port, "dump").contains("requires TLS"));
+    assert!(four_letter(port, "cons").contains("requires TLS"));
+    assert!(four_letter(port, "dump").contains("not in the whitelist"));
     scratch.run(&format!("registry ls / --coordinator {address}"), 1, &["requires TLS", "--client-config"]);
     server.logs(&["127.0.0.1", "doesn't use TLS"]);
     for user in ["app", "cert"] {

@@ -90,7 +90,7 @@ mod with_peers {
         client.prints("held");
         // go-zookeeper gives up a lock if it loses its connection before it has set its watch.
         loggos_harness::eventually("the contender waits", || {
-            ensemble.nodes.iter().any(|node| node.four_letter("wchp").contains("/lock/"))
+            ensemble.nodes.iter().any(|node| node.four_letter("wchs").contains("Total watches:1"))
         });
         for _ in 0..2 {
             let leader = ensemble.wait_for_leader();

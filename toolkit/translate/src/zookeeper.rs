@@ -287,7 +287,7 @@ pub(crate) fn translate(translator: &mut Translator<'_>, file: Option<&File>, is
         } else if key.starts_with("4lw") {
             translator.warn(
                 origin,
-                "there is no such list: all four-letter words respond, unless --secure is given",
+                "there is no such list: all four-letter words but dump, wchc and wchp respond, unless --secure is given",
             );
         } else {
             unknown::report(translator, origin, &spellings[&key], names());

@@ -5,7 +5,6 @@ use std::time::{Duration, Instant};
 use super::ZkClientConnections;
 use super::client::ZkClientConnection;
 use crate::metrics;
-use crate::watches::ConnectionId;
 use crate::wire::four_letter::{self, BufferStats, FourLetterReport, FourLetterWord, LastOperation};
 
 /// Counters since the start or the last `srst`.
@@ -83,11 +82,8 @@ impl ZkClientConnections {
         };
 
         match word {
-            FourLetterWord::Stat | FourLetterWord::Cons | FourLetterWord::Dump => {
-                report.clients = self.client_reports()
-            }
+            FourLetterWord::Stat | FourLetterWord::Cons => report.clients = self.client_reports(),
             FourLetterWord::Wchs => report.watched_paths = self.watches.path_count(),
-            FourLetterWord::Wchc | FourLetterWord::Wchp => report.watched = self.watched(),
             _ => {}
         }
         report
@@ -112,13 +108,5 @@ impl ZkClientConnections {
             last: client.last,
         };
         self.connections.values().map(report).collect()
-    }
-
-    fn watched(&self) -> Vec<(String, Vec<i64>)> {
-        let session = |id: &ConnectionId| self.connections.get(id).map(|client| client.session.raw());
-        let paths = self.watches.paths().into_iter();
-        paths
-            .map(|(path, watchers)| (path.to_owned(), watchers.iter().filter_map(session).collect()))
-            .collect()
     }
 }
