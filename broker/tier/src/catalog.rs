@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::snapshot::{Header, Summary};
 
-pub(crate) const TIER: &str = "/tier";
+const TIER: &str = "/tier";
 /// The node of the [`Catalog`]. A fork from a snapshot checks its version, since garbage collection follows
 /// only a change of it.
 pub const CATALOG: &str = "/tier/catalog";
@@ -164,6 +164,34 @@ pub struct Collection {
 pub fn decode<R: Record + Default>(node: Option<&Znode>) -> Result<(R, Option<i32>), RegistryError> {
     let record = node.map(|node| R::from_bytes(&node.data)).transpose()?;
     Ok((record.unwrap_or_default(), node.map(|node| node.version)))
+}
+
+/// Changes a record that any broker may write. `change` returns whether it has changed anything, and is
+/// called again if another broker's write comes between.
+pub(crate) async fn update<R: Record + Default>(
+    registry: &Registry,
+    path: &str,
+    change: impl Fn(&mut R) -> bool,
+) -> Result<(), RegistryError> {
+    const ATTEMPTS: usize = 10;
+
+    let session = registry.session();
+    for _ in 0..ATTEMPTS {
+        let (mut record, version) = decode::<R>(session.get_latest(path).await?.as_ref())?;
+        if !change(&mut record) {
+            return Ok(());
+        }
+        session.create_path(TIER).await?;
+
+        let path = path.to_owned();
+        let data = record.to_bytes();
+        let op = if version.is_some() { Op::Set { path, data, version } } else { Op::create(path, data) };
+        match session.multi(&[op]).await {
+            Err(RegistryError::Refused { .. }) => {}
+            written => return written.map(drop),
+        }
+    }
+    Err(RegistryError::Conflict)
 }
 
 /// The latest catalog, with its version.

@@ -25,6 +25,7 @@
 //! | `round` | makes a snapshot of that and the brokers' reports; which snapshots are kept (pure) |
 //! | `pins` | what was deleted between two snapshots, and which ones are pinned for it (pure) |
 //! | `unsaved` | the topics that were deleted without a snapshot |
+//! | `deleters` | who has deleted each topic |
 //! | `vanished` | which heads were removed from the registry since the last snapshot (pure) |
 //! | `collect` | garbage collection |
 //!
@@ -34,6 +35,7 @@ pub mod catalog;
 pub mod choice;
 pub mod collect;
 pub mod decisions;
+pub mod deleters;
 mod error;
 mod head;
 pub mod heads;

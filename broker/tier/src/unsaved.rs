@@ -5,17 +5,15 @@
 use loggos_boxed::boxed;
 use loggos_protocol::ids::{TopicId, TopicName};
 use loggos_protocol::registry::record::Record;
-use loggos_registry::{Op, Registry, RegistryError};
+use loggos_registry::{Registry, RegistryError};
 use serde::{Deserialize, Serialize};
 
-use crate::catalog::{self, TIER};
+use crate::catalog;
 use crate::snapshot::topic_id_text;
 
 const PATH: &str = "/tier/unsaved";
 /// So many of the last deletions are kept, which fit a node whatever their names.
 const DELETIONS_MAX: usize = 2000;
-/// A write is repeated so often while other brokers change the node.
-const ATTEMPTS: usize = 10;
 
 /// What is known of the snapshot that precedes a topic's deletion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -91,25 +89,8 @@ pub async fn record(
     registry: &Registry,
     topics: &[(TopicName, TopicId, LastSnapshot)],
 ) -> Result<(), RegistryError> {
-    let session = registry.session();
     let newest = catalog::read(registry).await?.0.newest.number;
-
-    for _ in 0..ATTEMPTS {
-        let (mut unsaved, version) = catalog::decode::<Unsaved>(session.get_latest(PATH).await?.as_ref())?;
-        if !unsaved.add(topics, newest) {
-            return Ok(());
-        }
-        session.create_path(TIER).await?;
-
-        let path = PATH.to_owned();
-        let data = unsaved.to_bytes();
-        let op = if version.is_some() { Op::Set { path, data, version } } else { Op::create(path, data) };
-        match session.multi(&[op]).await {
-            Err(RegistryError::Refused { .. }) => {}
-            written => return written.map(drop),
-        }
-    }
-    Err(RegistryError::Conflict)
+    catalog::update(registry, PATH, |unsaved: &mut Unsaved| unsaved.add(topics, newest)).await
 }
 
 #[cfg(test)]

@@ -396,7 +396,49 @@ fn a_fork_needs_read_on_its_source_and_a_snapshot_an_administrator() {
         scratch.ok(&format!("topic delete {topic} {admin}"));
     }
     scratch.run(&format!("topic fork private ann-2 --at now {ann}"), 1, &["may not read", "private"]);
-    scratch.run(&format!("topic fork public ann-2 --at @{before} {ann}"), 1, &["needs delete or alter"]);
+    scratch.run(&format!("topic fork public ann-2 --at @{before} {ann}"), 1, &["alter on the cluster"]);
     scratch.ok(&format!("topic fork public ann-2 --at @{before} {admin}"));
     scratch.run(&format!("consume ann-2 --from beginning --stop-at-end {ann}"), 0, &["of public"]);
+}
+
+#[test]
+fn a_names_new_owner_gets_no_deleted_records_of_the_former_owner() {
+    let scratch = Scratch::new();
+    let server = Server::secured(&["--tier", &scratch.path("store").to_string_lossy()]);
+    let admin = server.as_server();
+    let [payroll, shop] = ["payroll", "shop"].map(|user| {
+        scratch.ok(&format!("user create {user} --produce {user}-* --consume {user}-* {admin}"));
+        format!("--client-config {user}.properties")
+    });
+    scratch.ok(&format!("acl allow payroll all topic team-* {admin}"));
+    for topic in ["team-deleted", "team-emptied"] {
+        scratch.ok(&format!("topic create {topic} --config remote.storage.enable=true {payroll}"));
+        scratch.produce(&format!("{topic} {payroll}"), "salary\n");
+    }
+    // The snapshot of this deletion is pinned, and has the records of both topics.
+    scratch.ok(&format!("topic delete team-deleted {payroll}"));
+    let then = format!("--at @{}", loggos_registry::clock::now());
+    scratch.ok(&format!("topic delete-records team-emptied --before now --execute {payroll}"));
+
+    scratch.ok(&format!("acl allow shop all topic team-* {admin}"));
+    let refusal = &["alter on the cluster"];
+    scratch.run(&format!("topic undelete team-deleted --as shop-1 {shop}"), 1, refusal);
+    scratch.run(&format!("topic fork team-deleted shop-1 {then} {shop}"), 1, refusal);
+    scratch.run(&format!("topic fork team-emptied shop-1 {then} {shop}"), 0, &["lacks the records"]);
+
+    // Deleting a topic gives no right on what it had before, nor on its name's earlier topics.
+    scratch.ok(&format!("topic create team-deleted --config remote.storage.enable=true {shop}"));
+    for topic in ["team-deleted", "team-emptied"] {
+        scratch.ok(&format!("topic delete {topic} {shop}"));
+        scratch.run(&format!("topic fork {topic} shop-2 {then} {shop}"), 1, refusal);
+    }
+    scratch.ok(&format!("topic undelete team-emptied --as shop-2 {shop}"));
+
+    // A right on the topic at the time is not enough once somebody else has deleted it.
+    scratch.run(&format!("topic fork team-emptied payroll-1 {then} {payroll}"), 1, refusal);
+    scratch.ok(&format!("topic fork team-deleted payroll-1 {then} {payroll}"));
+    scratch.run(&format!("consume payroll-1 --from beginning --stop-at-end {payroll}"), 0, &["salary"]);
+
+    scratch.ok(&format!("acl allow shop alter cluster {admin}"));
+    scratch.ok(&format!("topic fork team-deleted shop-3 {then} {shop}"));
 }

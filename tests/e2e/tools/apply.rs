@@ -106,6 +106,41 @@ fn a_file_is_applied_once_and_its_edits_follow() {
 }
 
 #[test]
+fn an_allowance_that_the_file_lacks_and_does_not_delete_fails_the_run() {
+    let mut server = Server::start(&STEADY);
+    let dir = Scratch::new();
+    let at = as_server(&server);
+    let apply = format!("apply cluster.toml {at}");
+    let acl = |topic| {
+        format!("[[acls]]\nuser = 'shop'\noperations = 'read'\nresource = 'topic'\nname = '{topic}'\n")
+    };
+    dir.write("cluster.toml", acl("orders") + &acl("payments"));
+    dir.ok(&apply);
+
+    dir.write("cluster.toml", acl("orders") + "[topics.new]");
+    let remedy = "acl delete allow User:shop read topic payments";
+    dir.run(&apply, 1, &["made 1 change", remedy]);
+    assert_eq!(output_of(&format!("topic list {at}")), "new\n");
+    dir.run(
+        &format!("{apply} --check"),
+        3,
+        &["! acl allow User:shop read topic payments", "1 difference", remedy],
+    );
+    dir.run(&format!("{apply} --dry-run"), 0, &["1 difference"]);
+    dir.run(&format!("{apply} --json"), 1, &["\"remove\""]);
+    dir.write("quotas.toml", "[[quotas]]\nuser = 'shop'\nproduce = '1MB/s'");
+    dir.run(&format!("apply quotas.toml --check {at}"), 3, &[remedy]);
+
+    let file = dir.path("cluster.toml").display().to_string();
+    server.stop();
+    server.restart_with(&[&STEADY[..], &["--apply", &file]].concat());
+    server.logs(&["--apply", remedy]);
+
+    dir.ok(&format!("{remedy} {at}"));
+    dir.run(&apply, 0, &[MATCHES]);
+}
+
+#[test]
 fn a_file_that_cannot_be_applied_whole_changes_nothing() {
     let mut server = Server::start(&STEADY);
     let dir = Scratch::new();
@@ -230,6 +265,12 @@ fn the_chart_resets_no_config_and_only_warns_of_fewer_partitions() {
     );
     assert!(output_of(&format!("topic describe t {}", as_server(&server))).contains("segment.ms=86400000"));
     assert!(output_of(&format!("user list {}", as_server(&server))).contains("SCRAM-SHA-512"));
+
+    // The ACLs of a user outside `users` stay, with a warning.
+    let acl = json!({ "user": "shop", "operations": ["read"], "resource": "topic", "name": "t" });
+    dir.write("declared.json", json!({ "secure": true, "acls": [acl] }).to_string());
+    let line = format!("kubernetes apply declared.json --replicas 1 {}", as_server(&server));
+    dir.run(&line, 0, &["warning: \"allow User:shop write topic t\" is in force"]);
 }
 
 #[test]

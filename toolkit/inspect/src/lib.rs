@@ -11,6 +11,7 @@
 //! | `topics`, `groups`, `shares`, `brokers`, `tier`, `quorum`, `overview` | collect the models |
 //! | `beginnings` | from where lag counts in a partition without a commit |
 //! | `dead_letters` | counts a share group's dead letters |
+//! | `revocations` | the groups whose dead letters outlast a revoked Write |
 //! | `probes` | the records, transactions and pauses at which groups stand |
 //! | `previews` | what a change would delete, skip or replay |
 //! | `deletions` | what goes with a topic or a group, and why its deletion would be refused |
@@ -51,6 +52,7 @@ mod quorum;
 pub mod reassignment;
 pub mod redrive;
 pub mod reset;
+mod revocations;
 mod rights;
 mod shares;
 mod throttles;
@@ -73,4 +75,5 @@ pub use model::blind_spot::BlindSpot;
 pub use model::finding::{Finding, Severity};
 pub use model::kind::Kind;
 pub use previews::{ConfigPreview, OffsetRange};
+pub use revocations::notes_on_dead_letters;
 pub use uncommitted::Uncommitted;

@@ -6,6 +6,7 @@ use clap::{Args, Subcommand};
 use loggos_client::admin::{Admin, ConfigOwner};
 use loggos_config::keys;
 use loggos_control::security::authorizer::{AuthorizerConfig, why_ineffective};
+use loggos_inspect::notes_on_dead_letters;
 use loggos_protocol::acl::{
     Acl, AclEntry, AclFilter, CLUSTER_NAME, Operation, PatternFilter, PatternType, Permission, Resource,
     ResourcePattern, ResourceType, WILDCARD,
@@ -54,7 +55,7 @@ pub struct Rule {
     #[arg(value_name = "NAME")]
     name: Option<String>,
 
-    /// Only for clients at this IP address
+    /// Only for clients at this IP address, or in this network, such as 10.0.0.0/8
     #[arg(long, value_name = "IP", default_value = WILDCARD)]
     host: String,
 
@@ -195,7 +196,16 @@ async fn create(rule: &Rule, permission: Permission) -> Result<Vec<Acl>, Failure
     if let Some(warning) = warning {
         complain(&warning);
     }
+    if permission == Permission::Deny {
+        warn_of_dead_letters(&admin, &acls).await;
+    }
     Ok(acls)
+}
+
+async fn warn_of_dead_letters(admin: &Admin, revoking: &[Acl]) {
+    for note in notes_on_dead_letters(admin, revoking).await {
+        complain(&note);
+    }
 }
 
 fn applying_to(Resource { resource_type, name }: Resource<'_>) -> AclFilter {
@@ -223,7 +233,11 @@ async fn delete(Delete { permission, rule }: &Delete) -> Result<Vec<Acl>, Failur
         )));
     }
 
-    Ok(admin.delete_acls(&acls.into_iter().map(acl_filter).collect::<Vec<_>>()).await?)
+    let deleted = admin.delete_acls(&acls.into_iter().map(acl_filter).collect::<Vec<_>>()).await?;
+    if *permission == Permission::Allow {
+        warn_of_dead_letters(&admin, &deleted).await;
+    }
+    Ok(deleted)
 }
 
 fn to_json(Acl { pattern, entry }: &Acl) -> Value {

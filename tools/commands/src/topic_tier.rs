@@ -213,7 +213,7 @@ impl Fork {
         if report.omits_deleted {
             complain(&format!(
                 "{name} lacks the records that {source} has deleted since the snapshot; forking them needs delete or \
-                 alter on {source}"
+                 alter on {source}, and a right on it at the snapshot's time"
             ));
         }
 

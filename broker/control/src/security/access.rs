@@ -1,19 +1,21 @@
 //! Authorizes one client's requests, and reports denials. Whether ACLs are enforced depends on the authorizer
 //! config, and on whether the cluster's security mode is `required`.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use loggos_protocol::acl::{Operation, Resource, ResourceType};
 use loggos_protocol::kafka::{ErrorCode, StrBytes};
-use loggos_protocol::registry::access::Refusal;
+use loggos_protocol::registry::access::{Refusal, pattern_at};
 use loggos_trust::Mode;
 
 use super::Security;
 use super::audit::{self, AuditEvent, EventKind};
 use super::authorizer::{AclAction, AclDecision, Authorizer, allow_command};
 use super::identity::{ClientIdentity, Principal};
+use super::store::acl_entries;
 use crate::client_text::printable;
 use crate::rejection_log::{self, ClientRejection, RejectionKind};
 
@@ -145,6 +147,23 @@ impl ClientAccess {
     /// reported and not enforced (`Enforcement::DryRun`).
     pub fn is_granted(&self, operation: Operation, resource: Resource<'_>) -> bool {
         self.basis(&self.security.store.state().authorizer, operation, resource).is_allowed()
+    }
+
+    /// Whether the ACLs among these registry `nodes`, as a backup has them, grant one of the operations.
+    pub fn was_granted_any(
+        &self,
+        nodes: &BTreeMap<String, Vec<u8>>,
+        operations: &[Operation],
+        resource: Resource<'_>,
+    ) -> bool {
+        let policy = self.security.store.state().authorizer.policy().clone();
+        let mut authorizer = Authorizer::new(policy, Vec::new());
+        for (path, data) in nodes.iter().filter(|(_, data)| !data.is_empty()) {
+            if let Some(pattern) = pattern_at(path).filter(|pattern| pattern.matches(resource.name)) {
+                authorizer.set(pattern, acl_entries(path, data));
+            }
+        }
+        operations.iter().any(|operation| self.basis(&authorizer, *operation, resource).is_allowed())
     }
 
     /// Whether the ACLs grant the operation on some topic.

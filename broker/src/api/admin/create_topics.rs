@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use loggos_protocol::acl::Operation::{Alter, Create, Delete, DescribeConfigs, Read};
+use loggos_protocol::acl::Operation::{Create, DescribeConfigs, Read};
 use loggos_protocol::acl::Resource;
 use loggos_protocol::ids::{BrokerId, PartitionId};
 use loggos_protocol::kafka::ErrorCode;
@@ -167,12 +167,8 @@ async fn create(
 
     let mut spec = TopicSpec { name: names::topic(&topic.name), placement, configs, is_internal: false };
     let BrokerContext { me, tier_reporter: reporter, admin, metadata, dialer, trust, .. } = &*context.broker;
-    // A fork (a new topic that starts with a source topic's records) can bring back deleted records from
-    // before the source's log start offset. That requires Delete or Alter on the source, not only Read.
-    let may_undelete = sources(topic).all(|source| {
-        [Delete, Alter].into_iter().any(|operation| context.access.allows(operation, Resource::topic(source)))
-    });
-    let forker = Forker { me: *me, reporter, admin, metadata, dialer, trust, deadline, may_undelete };
+    let access = &context.access;
+    let forker = Forker { me: *me, reporter, admin, metadata, dialer, trust, deadline, access };
 
     // If the new topic is a fork of an existing topic, `source_of` adds that topic's configs to `spec`. So
     // remember first which configs the request itself has set.

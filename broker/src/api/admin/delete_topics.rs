@@ -7,6 +7,7 @@ use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::delete_topics_response::DeletableTopicResult;
 use loggos_protocol::kafka::messages::{self, DeleteTopicsRequest, DeleteTopicsResponse};
 use loggos_protocol::tiering::{self, Tagged};
+use loggos_tier::deleters;
 
 use super::audit::{AuditedRequest, failure};
 use crate::api::guard::{AuthorizationResult, Denial, RequestAuthorizer, take_denied};
@@ -14,6 +15,7 @@ use crate::api::results::{ApiError, WithError};
 use crate::api::{RequestContext, admin_timeout, names, no_topic};
 use crate::controller::{AdminError, schemas};
 use crate::offsets_topic;
+use crate::security::Enforcement;
 use crate::tier_tasks::{TierPeers, TopicDeletionFence, is_tiered};
 
 pub(crate) fn guard(
@@ -91,6 +93,7 @@ pub(crate) async fn handle(context: &RequestContext, request: DeleteTopicsReques
     );
     let mut snapshot = None;
     if !tiered.is_empty() {
+        record_deleter(context, &tiered).await;
         let peers = TierPeers::new(context.me, &context.tier_reporter, &context.dialer);
         snapshot = Some(TopicDeletionFence::take(&context.tier, peers, &context.metadata, &tiered).await);
     }
@@ -125,6 +128,20 @@ pub(crate) async fn handle(context: &RequestContext, request: DeleteTopicsReques
         context.wait_for_view(admin_timeout(request.timeout_ms), all_deleted).await;
     }
     DeleteTopicsResponse::default().with_responses(results)
+}
+
+/// Records who deletes these tiered topics, so that this client may undelete them. The record precedes the
+/// deletion, so that no crash leaves a deleted topic without it.
+async fn record_deleter(context: &RequestContext, topics: &[(TopicName, TopicId)]) {
+    if context.access.enforcement() == Enforcement::Off {
+        return;
+    }
+
+    let ids = Vec::from_iter(topics.iter().map(|(_, id)| *id));
+    let principal = context.access.principal().to_string();
+    if let Err(error) = deleters::record(&context.registry, &principal, &ids).await {
+        tracing::warn!(?topics, %error, "can't record who deletes these topics; an undelete will need alter on the cluster");
+    }
 }
 
 /// A topic whose deletion has passed every check, and is charged to the client's quota.

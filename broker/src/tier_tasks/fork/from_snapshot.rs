@@ -8,6 +8,8 @@
 
 use std::sync::Arc;
 
+use loggos_protocol::acl::Operation::{Alter, Delete, Read};
+use loggos_protocol::acl::Resource;
 use loggos_protocol::ids::{Offset, Timestamp, TopicId, TopicName, TopicPartition};
 use loggos_protocol::registry::path;
 use loggos_protocol::registry::record::{ConfigRecord, Record, TopicRecord};
@@ -16,15 +18,16 @@ use loggos_tier::catalog::{self, CATALOG, ROUND};
 use loggos_tier::decisions::Decisions;
 use loggos_tier::loss::UNKNOWN_END;
 use loggos_tier::retention::keep_retention;
-use loggos_tier::snapshot::{self, Header, PartitionSnapshot, PinCause, SnapshotError, Summary};
+use loggos_tier::snapshot::{self, Header, Nodes, PartitionSnapshot, PinCause, SnapshotError, Summary};
 use loggos_tier::store::{Retrying, Store};
 use loggos_tier::tails::{Conversion, Converter};
-use loggos_tier::{heads, unsaved};
+use loggos_tier::{deleters, heads, unsaved};
 use tokio::time::timeout_at;
 
 use super::{ForkError, ForkOrigin, ForkSource, ForkedHead, Forker};
 use crate::config::TopicConfig;
 use crate::controller::AdminError;
+use crate::security::ClientAccess;
 
 /// The most bytes of a snapshot's untiered records that are in memory at once, while they are converted to
 /// remote log objects.
@@ -59,6 +62,8 @@ pub(super) struct TopicInSnapshot {
     /// Whether the new topic is created to undo a deletion. If so, the fork fails rather than leave out
     /// deleted records that the client may not read.
     is_undo: bool,
+    /// Whether the client's rights on the topic's name cover the snapshot's records that were deleted since.
+    may_undelete: bool,
 }
 
 /// What is needed to check that garbage collection hasn't deleted the objects for a new forked topic, up to
@@ -118,6 +123,15 @@ fn is_dropped(store: &dyn Store, number: u64) -> bool {
     })
 }
 
+/// Whether a client may get the records of `topic` that were deleted after the snapshot with these `nodes`.
+/// The snapshot's own ACLs count too, since the topic may have been emptied and given to another team.
+fn may_undelete(access: &ClientAccess, topic: &TopicName, nodes: &Nodes) -> bool {
+    let topic = Resource::topic(topic.as_str());
+    access.allows(Alter, Resource::CLUSTER)
+        || ([Delete, Alter].into_iter().any(|operation| access.allows(operation, topic))
+            && access.was_granted_any(nodes, &[Read, Delete, Alter], topic))
+}
+
 impl Forker<'_> {
     /// Finds the topic in the newest snapshot that has the topic and matches `choice`.
     pub(super) async fn in_snapshot(
@@ -131,6 +145,7 @@ impl Forker<'_> {
         let store = Retrying::new(Arc::clone(self.reporter.tier.history.store()));
         let credentials = self.trust.credentials();
         let wanted = name.clone();
+        let access = self.access.clone();
         let defaults = self.reporter.tier.table.configs();
 
         let search = move || -> Result<Option<ForkSource>, SnapshotError> {
@@ -192,6 +207,7 @@ impl Forker<'_> {
                     }
                 };
 
+                let may_undelete = may_undelete(&access, &wanted, &nodes);
                 return Ok(Some(ForkSource {
                     name: wanted,
                     id: topic.id,
@@ -210,6 +226,7 @@ impl Forker<'_> {
                         partitions,
                         is_partial,
                         is_undo: !matches!(choice, SnapshotSelector::UpTo(_)),
+                        may_undelete,
                         decisions: Arc::new(decisions),
                     }),
                 }));
@@ -227,6 +244,7 @@ impl Forker<'_> {
             SnapshotSelector::Deleted { .. } => ForkError::NoDeleted(name),
         };
         let mut source = found.ok_or(absent)?;
+        self.authorize_deleted_topic(&source).await?;
 
         match choice {
             SnapshotSelector::UpTo(_) => {}
@@ -234,6 +252,24 @@ impl Forker<'_> {
             SnapshotSelector::Deleted { .. } => self.check_is_of_deletion(&mut source, &newest).await?,
         }
         Ok(source)
+    }
+
+    /// Refuses a source that is a deleted topic, unless the client has deleted it, or may alter the cluster.
+    /// Rights on the name don't suffice, because the name may have passed to another team.
+    async fn authorize_deleted_topic(&self, source: &ForkSource) -> Result<(), AdminError> {
+        if self.access.allows(Alter, Resource::CLUSTER)
+            || self.live_id(&source.name).await? == Some(source.id)
+        {
+            return Ok(());
+        }
+
+        let principal = self.access.principal().to_string();
+        let is_deleter = deleters::read(self.registry()).await?.has_deleted(&principal, source.id);
+        if is_deleter && source.snapshot.as_ref().is_some_and(|kept| kept.may_undelete) {
+            Ok(())
+        } else {
+            Err(ForkError::DeletedTopic(source.name.clone()).into())
+        }
     }
 
     /// Marks the snapshot as incomplete if it is used to undo a DeleteRecords that also deleted records newer
@@ -286,7 +322,7 @@ impl Forker<'_> {
         kept: &TopicInSnapshot,
     ) -> Result<Vec<ForkedHead>, AdminError> {
         let session = self.registry().session();
-        let starts = self.permitted_starts(source).await?;
+        let starts = if kept.may_undelete { Vec::new() } else { self.live_starts(source).await? };
         let mut partitions = kept.partitions.iter().zip(&starts);
         let omits_deleted = partitions.any(|((old, _), start)| old.tail.end.min(*start) > old.head.start);
         if kept.is_undo && omits_deleted {
@@ -315,13 +351,8 @@ impl Forker<'_> {
         copied
     }
 
-    /// The current log start offset of each source partition. The new topic gets no earlier records, because
-    /// those are deleted. Empty if the client is authorized to get deleted records.
-    async fn permitted_starts(&self, source: &ForkSource) -> Result<Vec<Offset>, AdminError> {
-        if self.may_undelete {
-            return Ok(Vec::new());
-        }
-
+    /// The current log start offset of each source partition. The records before it are deleted.
+    async fn live_starts(&self, source: &ForkSource) -> Result<Vec<Offset>, AdminError> {
         let keys = Vec::from_iter(source.partitions.iter().map(|id| (source.id, *id)));
         let heads = heads::read(self.registry(), &keys).await?;
         // Check that the source topic still exists, after reading its start offsets. A deleted topic loses

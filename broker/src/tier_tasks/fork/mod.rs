@@ -31,6 +31,7 @@ use crate::config::{Configs, layers};
 use crate::controller::{Admin, AdminError, CheckedTopic, TopicPlacement, TopicSpec};
 use crate::dialer::Dialer;
 use crate::metadata::Metadata;
+use crate::security::ClientAccess;
 use from_snapshot::{ForkPartsGuard, SnapshotSelector, TopicInSnapshot};
 
 /// The configs that a forked topic doesn't inherit from its source. They describe which of the source's
@@ -110,8 +111,16 @@ enum ForkError {
         "The store has lost {0} range(s) of the source, first {1}. Set loggos.fork.partial=true to fork the rest."
     )]
     Lost(usize, String),
-    #[error("Records of '{0}' are deleted; forking them needs delete or alter on that topic.")]
+    #[error(
+        "Records of '{0}' are deleted; forking them needs delete or alter on that topic, and a right \
+         on it at the snapshot's time, or else alter on the cluster."
+    )]
     Deleted(TopicName),
+    #[error(
+        "That topic '{0}' is deleted. Its records need alter on the cluster, or the user who is recorded as its \
+         deleter, with delete or alter on the topic."
+    )]
+    DeletedTopic(TopicName),
 }
 
 impl From<ForkError> for AdminError {
@@ -127,7 +136,7 @@ impl From<ForkError> for AdminError {
             | ForkError::Timeout
             | ForkError::NotOwner
             | ForkError::Overtaken => ErrorCode::KAFKA_STORAGE_ERROR,
-            ForkError::Deleted(_) => ErrorCode::TOPIC_AUTHORIZATION_FAILED,
+            ForkError::Deleted(_) | ForkError::DeletedTopic(_) => ErrorCode::TOPIC_AUTHORIZATION_FAILED,
             _ => ErrorCode::INVALID_CONFIG,
         };
         Self::new(code, error.to_string())
@@ -144,8 +153,7 @@ pub struct Forker<'a> {
     pub dialer: &'a Dialer,
     pub trust: &'a Trust,
     pub deadline: Instant,
-    /// Whether the client is authorized to get records that were deleted from the source topic.
-    pub may_undelete: bool,
+    pub access: &'a ClientAccess,
 }
 
 /// The tiered topic whose records a new topic (a fork) begins with, in its current state or as of a backup

@@ -8,6 +8,7 @@ use clap::Args;
 use loggos_client::ClientError;
 use loggos_client::admin::Admin;
 use loggos_inspect::model::humanize::count;
+use loggos_protocol::acl::Acl;
 use loggos_runtime::exit::Failure;
 use loggos_runtime::json::{self, Shown};
 use loggos_runtime::options::Bootstrap;
@@ -16,6 +17,7 @@ use loggos_runtime::terminal;
 use serde_json::json;
 
 use super::difference::Difference;
+use super::excess;
 use super::execute::{self, Races};
 use super::file::DeclaredFile;
 use super::plan::Change;
@@ -42,9 +44,9 @@ pub const EXAMPLES: &str = r#"The file is TOML:
   user = "shop"
   produce = "10MB/s"
 
-A topic, group or user of the file loses the configs, quotas and allowing ACLs that the file lacks. A user that the file lacks keeps its access, with a warning.
+A topic, group or user of the file loses the configs, quotas and allowing ACLs that the file lacks. A user that is only in [[acls]] or [[quotas]] keeps such ACLs, and they fail the run. A user that the file lacks keeps its access, with a warning.
 
-Exit codes: 0 all of the file is in force; 1 it failed; 2 the file is refused, and nothing was changed; 3 --check found differences."#;
+Exit codes: 0 all of the file is in force; 1 it failed, or a user of the file is still allowed more; 2 the file is refused, and nothing was changed; 3 --check found differences."#;
 
 /// The exit code of a file that can't be applied as it is.
 const REFUSED: u8 = 2;
@@ -86,6 +88,8 @@ struct Run {
     applied: Vec<Difference>,
     /// The differences of the latest plan that are still there.
     pending: Vec<Difference>,
+    /// The allowances of the latest plan that the file lacks, and that this command doesn't delete.
+    excess_acls: Vec<Acl>,
     /// The notes, and the losses of records, that have been reported.
     warnings: Vec<String>,
 }
@@ -94,15 +98,22 @@ pub async fn run(Shown { options, json }: Shown<Options>) -> Result<(), Failure>
     let file = DeclaredFile::read(&options.file).map_err(Failure::usage)?;
     let admin = options.bootstrap.admin().await?;
 
-    let mut run =
-        Run { options, is_json: json, applied: Vec::new(), pending: Vec::new(), warnings: Vec::new() };
+    let mut run = Run {
+        options,
+        is_json: json,
+        applied: Vec::new(),
+        pending: Vec::new(),
+        excess_acls: Vec::new(),
+        warnings: Vec::new(),
+    };
     let outcome = run.converge(&file, &admin).await;
 
     if json {
         let applied = run.applied.iter().map(|difference| difference.to_json(true));
         let pending = run.pending.iter().map(|difference| difference.to_json(false));
-        let report =
-            json!({ "differences": Vec::from_iter(applied.chain(pending)), "warnings": run.warnings });
+        let excess = run.excess_acls.iter().map(|acl| Difference::of_excess(acl).to_json(false));
+        let differences = Vec::from_iter(applied.chain(pending).chain(excess));
+        let report = json!({ "differences": differences, "warnings": run.warnings });
         let printed = json::print(&report);
         return outcome.and(printed);
     }
@@ -155,15 +166,29 @@ impl Run {
         };
 
         match self.applied.len() {
-            0 => self.print(if_unchanged),
+            0 if self.excess_acls.is_empty() => self.print(if_unchanged),
+            0 => {}
             made => self.print(format_args!("made {}", count(made, "change"))),
         }
-        Ok(())
+        self.check_no_excess()
+    }
+
+    fn check_no_excess(&self) -> Result<(), Failure> {
+        if self.excess_acls.is_empty() {
+            return Ok(());
+        }
+
+        let message = "all of the file is in force, but the cluster allows its users more:".to_owned();
+        Err(Failure::Listed(message, self.excess_acls.iter().map(excess::describe).collect()))
     }
 
     fn show(&mut self, review: &Review) {
         self.pending = review.changes.iter().flat_map(Difference::of).collect();
         self.pending.iter().for_each(|difference| self.print(difference));
+
+        self.excess_acls.clone_from(&review.excess_acls);
+        self.excess_acls.iter().for_each(|acl| self.print(Difference::of_excess(acl)));
+
         review.notes.iter().for_each(|note| self.warn(note));
     }
 
@@ -191,12 +216,16 @@ impl Run {
         for loss in review.losses.values() {
             self.warn(&format!("{loss} Applying that takes --allow-data-loss."));
         }
+        for acl in &review.excess_acls {
+            self.warn(&excess::describe(acl));
+        }
 
-        if self.pending.is_empty() {
+        let differences = self.pending.len() + self.excess_acls.len();
+        if differences == 0 {
             self.print(verdict(review));
             return Ok(());
         }
-        self.print(format_args!("{}; nothing was changed", count(self.pending.len(), "difference")));
+        self.print(format_args!("{}; nothing was changed", count(differences, "difference")));
         if self.options.dry_run { Ok(()) } else { Err(Failure::Reported(DIFFERS)) }
     }
 
@@ -217,6 +246,7 @@ impl Run {
             self.applied.extend(Difference::of(change));
         }
         self.pending.clear();
+        execute::notes_on_revocations(admin, &changes).await.iter().for_each(|note| self.warn(note));
         Ok(())
     }
 

@@ -24,6 +24,23 @@ pub struct Declaration {
     pub keeps_other_settings: bool,
 }
 
+impl Declaration {
+    /// The principals that it names anywhere: as a user, in an ACL or in a quota.
+    pub fn principals(&self) -> BTreeSet<String> {
+        let users = self.users.keys().map(String::as_str).chain(self.quotas.keys().filter_map(user_of_quota));
+        let of_acls = self.acls.iter().map(|acl| acl.entry.principal.clone());
+        users.map(|user| format!("User:{user}")).chain(of_acls).collect()
+    }
+}
+
+/// The user whom a quota names; none for the default user.
+pub fn user_of_quota(entity: &ClientEntity) -> Option<&str> {
+    match entity {
+        ClientEntity::User(user) | ClientEntity::UserClient(user, _) => user.name(),
+        ClientEntity::Client(_) | ClientEntity::Ip(_) => None,
+    }
+}
+
 /// An absent number is the broker's default for a new topic, and stays as it is in an existing one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Topic {

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use loggos_protocol::acl::Acl;
 use serde_json::{Value, json};
 
 use super::declaration::Subject;
@@ -17,6 +18,8 @@ enum Action {
     Add,
     Change,
     Remove,
+    /// No run removes it.
+    RemoveByHand,
 }
 
 /// One thing in which the cluster differs from the declaration.
@@ -81,6 +84,11 @@ impl Difference {
         }
     }
 
+    /// An allowance that the declaration lacks, and that no change deletes.
+    pub fn of_excess(acl: &Acl) -> Self {
+        Self::whole(Action::RemoveByHand, Subject::Acl(acl.clone()))
+    }
+
     const fn whole(action: Action, subject: Subject) -> Self {
         Self { action, subject, key: None, before: None, after: None }
     }
@@ -107,7 +115,7 @@ impl Difference {
         let action = match self.action {
             Action::Add => "add",
             Action::Change => "change",
-            Action::Remove => "remove",
+            Action::Remove | Action::RemoveByHand => "remove",
         };
         json!({
             "action": action,
@@ -127,6 +135,7 @@ impl fmt::Display for Difference {
             Action::Add => '+',
             Action::Change => '~',
             Action::Remove => '-',
+            Action::RemoveByHand => '!',
         };
         write!(out, "{sign} {}", self.subject)?;
 

@@ -5,8 +5,8 @@ use std::time::Duration;
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
 use loggos_client::admin::{Admin, ConfigChange, NewTopic};
 use loggos_client::{ClientError, ErrorCode};
-use loggos_inspect::wire_text;
-use loggos_protocol::acl::{self, Operation};
+use loggos_inspect::{notes_on_dead_letters, wire_text};
+use loggos_protocol::acl::{self, Operation, Permission};
 use loggos_protocol::ids::TopicName;
 use loggos_protocol::kafka::KafkaRequest;
 use loggos_protocol::kafka::messages::alter_client_quotas_request::{EntityData, EntryData, OpData};
@@ -51,6 +51,20 @@ pub async fn make(admin: &Admin, change: &Change) -> Result<(), ClientError> {
         }
         Change::SetPassword { user, password, .. } => set_password(admin, user, password).await,
     }
+}
+
+/// Names the groups whose dead letters outlast a Write that these `made` changes have revoked.
+pub async fn notes_on_revocations(admin: &Admin, made: &[Change]) -> Vec<String> {
+    let mut revoking = Vec::new();
+    for change in made {
+        let (acls, permission) = match change {
+            Change::CreateAcls(acls) => (acls, Permission::Deny),
+            Change::DeleteAcls(acls) => (acls, Permission::Allow),
+            _ => continue,
+        };
+        revoking.extend(acls.iter().filter(|acl| acl.entry.permission == permission).cloned());
+    }
+    notes_on_dead_letters(admin, &revoking).await
 }
 
 /// Fails if the cluster would reject the change, and changes nothing.

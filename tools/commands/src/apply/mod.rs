@@ -7,6 +7,7 @@
 //! | `file`, `values` | reads and checks the TOML file; the values in it |
 //! | `plan` | a declaration and a cluster's state into changes (pure) |
 //! | `difference` | changes as lines for people and scripts (pure) |
+//! | `excess` | the remedies for an undeclared allowance that no change deletes (pure) |
 //! | `observe` | reads the cluster's state |
 //! | `execute` | has the broker validate or make one change |
 //! | `omissions` | the users that a file leaves out, and a file that is empty |
@@ -16,6 +17,7 @@
 pub mod command;
 pub mod declaration;
 mod difference;
+pub mod excess;
 pub mod execute;
 pub mod file;
 pub mod observe;

@@ -7,7 +7,7 @@ use loggos_client::admin::{Admin, ConfigOwner, ConfigValue};
 use loggos_client::{ClientError, Connection, ErrorCode, Sasl};
 use loggos_config::{Configs, Key, group_key, topic_key};
 use loggos_inspect::wire_text;
-use loggos_protocol::acl::{AclFilter, Operation, Resource};
+use loggos_protocol::acl::{Acl, AclFilter, Operation, Resource};
 use loggos_protocol::ids::{PartitionId, TopicName, TopicPartition};
 use loggos_protocol::kafka::PrivateTag;
 use loggos_protocol::kafka::messages::MetadataRequest;
@@ -34,6 +34,8 @@ pub async fn state(admin: &Admin, declaration: &Declaration) -> Result<State, Cl
     let has_users = !declaration.users.is_empty();
     if has_users || !declaration.acls.is_empty() {
         state.acls = admin.describe_acls(&AclFilter::default()).await?.into_iter().collect();
+    } else if !declaration.principals().is_empty() {
+        state.acls = acls_if_any(admin).await?.into_iter().collect();
     }
     if (has_users && !declaration.keeps_other_settings) || !declaration.quotas.is_empty() {
         state.quotas = admin.describe_quotas().await?;
@@ -53,6 +55,14 @@ pub async fn state(admin: &Admin, declaration: &Declaration) -> Result<State, Cl
         }
     }
     Ok(state)
+}
+
+/// All ACLs. Without an authorizer, Apache Kafka has none.
+pub async fn acls_if_any(admin: &Admin) -> Result<Vec<Acl>, ClientError> {
+    match admin.describe_acls(&AclFilter::default()).await {
+        Err(error) if error.code() == Some(ErrorCode::SECURITY_DISABLED) => Ok(Vec::new()),
+        outcome => outcome,
+    }
 }
 
 /// Whether the cluster's ACLs decide what clients may do.

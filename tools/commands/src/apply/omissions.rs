@@ -5,9 +5,10 @@ use std::collections::BTreeSet;
 
 use loggos_client::admin::Admin;
 use loggos_client::{ClientError, ErrorCode};
-use loggos_protocol::acl::{Acl, AclFilter, Operation, Permission, Resource};
+use loggos_protocol::acl::{Acl, Operation, Permission, Resource};
 
 use super::declaration::Declaration;
+use super::observe;
 
 /// The most users that the warning names.
 const NAMED_MAX: usize = 100;
@@ -56,13 +57,7 @@ async fn users_with_access(admin: &Admin) -> Result<BTreeSet<String>, ClientErro
 
     let mut users = BTreeSet::from_iter(admin.list_users().await?.into_keys());
 
-    let acls = match admin.describe_acls(&AclFilter::default()).await {
-        Ok(acls) => acls,
-        // Without an authorizer, Apache Kafka has no ACLs.
-        Err(error) if error.code() == Some(ErrorCode::SECURITY_DISABLED) => return Ok(users),
-        Err(error) => return Err(error),
-    };
-    for acl in &acls {
+    for acl in &observe::acls_if_any(admin).await? {
         if acl.entry.permission == Permission::Allow {
             users.insert(user_of(acl).to_owned());
         }

@@ -11,7 +11,7 @@ use loggos_protocol::ids::{GroupId, TopicName};
 use loggos_protocol::quota::{ClientEntity, QuotaType};
 use loggos_trust::password::Password;
 
-use super::declaration::{Declaration, Quotas, Topic};
+use super::declaration::{Declaration, Quotas, Topic, user_of_quota};
 
 /// Topic configs that stay although no declaration names them: those that a reassignment, the mirror and the
 /// schema registry set for their own work, and the protection against deletion.
@@ -122,8 +122,11 @@ pub struct Plan {
     /// In the order in which to make them.
     pub changes: Vec<Change>,
     pub conflicts: Vec<Conflict>,
-    /// Undeclared ACLs that stay, although the declaration names their principal.
-    pub kept_acls: Vec<Acl>,
+    /// Undeclared denials of the principals that the declaration names.
+    pub kept_denials: Vec<Acl>,
+    /// Undeclared allowances of the principals that it names only in an ACL or a quota. They stay, since
+    /// another declaration may have made them, but the cluster then grants more than this one.
+    pub excess_acls: Vec<Acl>,
 }
 
 impl Plan {
@@ -179,29 +182,29 @@ impl Plan {
             }
         }
 
-        let principals = BTreeSet::from_iter(declaration.acls.iter().map(|acl| &acl.entry.principal));
-        let mut surplus = Vec::new();
-        for acl in state.acls.difference(&declaration.acls) {
+        let principals = declaration.principals();
+        let undeclared = state.acls.difference(&declaration.acls);
+        let mut revoked = Vec::new();
+        for acl in undeclared.filter(|acl| principals.contains(&acl.entry.principal)) {
             let user = acl.entry.principal.strip_prefix("User:");
             let is_declared_user = user.is_some_and(|user| declaration.users.contains_key(user));
-            if is_declared_user && acl.entry.permission == Permission::Allow {
-                surplus.push(acl.clone());
-            } else if is_declared_user || principals.contains(&acl.entry.principal) {
-                self.kept_acls.push(acl.clone());
+            if acl.entry.permission == Permission::Deny {
+                self.kept_denials.push(acl.clone());
+            } else if is_declared_user {
+                revoked.push(acl.clone());
+            } else {
+                self.excess_acls.push(acl.clone());
             }
         }
-        if !surplus.is_empty() {
-            self.changes.push(Change::DeleteAcls(surplus));
+        if !revoked.is_empty() {
+            self.changes.push(Change::DeleteAcls(revoked));
         }
     }
 
     /// A declared user has only the declared quotas, also together with a client id.
     fn add_quotas(&mut self, declaration: &Declaration, state: &State) {
-        let is_of_declared_user = |entity: &&ClientEntity| match entity {
-            ClientEntity::User(user) | ClientEntity::UserClient(user, _) => {
-                user.name().is_some_and(|name| declaration.users.contains_key(name))
-            }
-            ClientEntity::Client(_) | ClientEntity::Ip(_) => false,
+        let is_of_declared_user = |entity: &&ClientEntity| {
+            user_of_quota(entity).is_some_and(|user| declaration.users.contains_key(user))
         };
         let entities = declaration.quotas.keys().chain(state.quotas.keys().filter(is_of_declared_user));
 
@@ -392,6 +395,27 @@ mod tests {
         }
 
         #[test]
+        fn an_undeclared_allowance_of_a_named_user_is_either_deleted_or_reported(
+            declaration in declarations(),
+            before in states(),
+        ) {
+            let plan = Plan::new(&declaration, &before);
+            let mut after = before.clone();
+            plan.changes.iter().for_each(|change| make(&mut after, change));
+
+            for acl in before.acls.difference(&declaration.acls) {
+                let user = acl.entry.principal.trim_prefix("User:");
+                let is_allowance = acl.entry.permission == Permission::Allow;
+                let is_deleted = is_allowance && declaration.users.contains_key(user);
+                let is_named = declaration.quotas.contains_key(&ClientEntity::user(user))
+                    || declaration.acls.iter().any(|other| other.entry.principal == acl.entry.principal);
+
+                prop_assert_eq!(after.acls.contains(acl), !is_deleted);
+                prop_assert_eq!(plan.excess_acls.contains(acl), is_allowance && is_named && !is_deleted);
+            }
+        }
+
+        #[test]
         fn what_a_declaration_does_not_name_stays(declaration in declarations(), before in states()) {
             let mut after = before.clone();
             Plan::new(&declaration, &before).changes.iter().for_each(|change| make(&mut after, change));
@@ -430,7 +454,8 @@ mod tests {
 
         let plan = Plan::new(&declaration, &state);
         assert_eq!(plan.changes, [Change::CreateAcls(vec![read]), Change::DeleteAcls(vec![write])]);
-        assert_eq!(plan.kept_acls, [denial]);
+        assert_eq!(plan.kept_denials, [denial]);
+        assert_eq!(plan.excess_acls, []);
     }
 
     #[test]

@@ -27,6 +27,8 @@ pub struct Review {
     pub rejections: Vec<Rejection>,
     /// The differences that no change removes, each with its line.
     pub conflicts: Vec<String>,
+    /// The allowances that the file lacks and no change deletes, although the file names their users.
+    pub excess_acls: Vec<Acl>,
     /// For each topic or group whose new configs delete stored records sooner, what they delete.
     pub losses: BTreeMap<Subject, String>,
     /// What stays as it is, or has no effect, although the file may suggest otherwise.
@@ -106,6 +108,7 @@ impl Review {
             notes,
             has_omissions: omissions.are_found,
             changes: plan.changes,
+            excess_acls: plan.excess_acls,
         })
     }
 }
@@ -222,7 +225,7 @@ fn group_loss<'a>(id: &GroupId, edits: &'a [ConfigEdit]) -> Option<Loss<'a>> {
 
 async fn notes(admin: &Admin, plan: &Plan) -> Vec<String> {
     let mut notes = Vec::new();
-    for acl in &plan.kept_acls {
+    for acl in &plan.kept_denials {
         notes.push(format!("\"{acl}\" is not in the file, and stays until `loggos acl delete`"));
     }
 

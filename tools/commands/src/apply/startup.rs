@@ -14,6 +14,7 @@ use tokio::time::sleep;
 
 use super::declaration::Subject;
 use super::difference::Difference;
+use super::excess;
 use super::execute::{self, Races};
 use super::file::DeclaredFile;
 use super::plan::Change;
@@ -137,8 +138,12 @@ impl DeclaredFile {
                 escape(loss)
             );
         }
-        for warning in review.conflicts.iter().chain(&review.notes) {
+        let on_revocations = execute::notes_on_revocations(admin, &review.changes).await;
+        for warning in review.conflicts.iter().chain(&review.notes).chain(&on_revocations) {
             tracing::warn!("--apply: {}", escape(warning));
+        }
+        for acl in &review.excess_acls {
+            tracing::warn!("--apply: {}", escape(&excess::describe(acl)));
         }
         Ok(uncreated)
     }

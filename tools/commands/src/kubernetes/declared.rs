@@ -18,8 +18,8 @@ use serde_json::Value;
 
 use crate::apply::declaration::{self, Declaration};
 use crate::apply::execute::{self, Races};
-use crate::apply::observe;
 use crate::apply::plan::{Change, Conflict, Plan};
+use crate::apply::{excess, observe};
 use crate::configs::with_units;
 
 #[derive(Default, Deserialize)]
@@ -67,7 +67,7 @@ impl Declared {
         for (name, topic) in &self.topics {
             declaration.topics.insert(topic_name(name).map_err(Failure::Usage)?, topic.declaration()?);
         }
-        apply(admin, &declaration).await
+        apply(admin, &declaration).await.map(drop)
     }
 
     pub async fn apply_access(&self, admin: &Admin) -> Result<(), Failure> {
@@ -86,13 +86,15 @@ impl Declared {
             keeps_other_settings: true,
             ..Declaration::default()
         };
-        apply(admin, &declaration).await?;
+        for acl in apply(admin, &declaration).await?.excess_acls {
+            report(format_args!("warning: {}", excess::describe(&acl)));
+        }
 
         for (user, path) in &self.users {
             let password = crate::user::read_password(path).map_err(|error| invalid(path, error))?;
             declaration.users.insert(user.clone(), Some(password));
         }
-        apply(admin, &declaration).await
+        apply(admin, &declaration).await.map(drop)
     }
 }
 
@@ -125,7 +127,8 @@ impl Topic {
     }
 }
 
-async fn apply(admin: &Admin, declaration: &Declaration) -> Result<(), Failure> {
+/// Returns the plan that was carried out.
+async fn apply(admin: &Admin, declaration: &Declaration) -> Result<Plan, Failure> {
     let mut races = Races::default();
     loop {
         match attempt(admin, declaration).await {
@@ -135,7 +138,7 @@ async fn apply(admin: &Admin, declaration: &Declaration) -> Result<(), Failure> 
     }
 }
 
-async fn attempt(admin: &Admin, declaration: &Declaration) -> Result<(), ClientError> {
+async fn attempt(admin: &Admin, declaration: &Declaration) -> Result<Plan, ClientError> {
     let plan = Plan::new(declaration, &observe::state(admin, declaration).await?);
     for change in &plan.changes {
         execute::make(admin, change).await?;
@@ -152,7 +155,7 @@ async fn attempt(admin: &Admin, declaration: &Declaration) -> Result<(), ClientE
             )),
         }
     }
-    Ok(())
+    Ok(plan)
 }
 
 fn report_change(change: &Change) {

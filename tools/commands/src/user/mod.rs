@@ -21,6 +21,7 @@ use std::io::Write;
 
 use clap::{Args, Subcommand};
 use loggos_client::{Admin, ClientError, ErrorCode};
+use loggos_inspect::notes_on_dead_letters;
 use loggos_protocol::acl::{Acl, AclFilter, Operation, Permission, WILDCARD};
 use loggos_protocol::printable;
 use loggos_protocol::quota::{ClientEntity, EntityName};
@@ -250,7 +251,9 @@ async fn delete(Named { name, bootstrap }: Named) -> Result<(), Failure> {
     }
     writeln!(terminal::stdout(), "deleted User:{name} and {} of its ACLs", acls.len())?;
 
-    for note in notes_on_quotas(&admin, &name).await {
+    let mut notes = notes_on_dead_letters(&admin, &acls).await;
+    notes.extend(notes_on_quotas(&admin, &name).await);
+    for note in notes {
         complain(&note);
     }
     Ok(())

@@ -31,6 +31,7 @@ use super::authorizer::AuthorizerConfig;
 use crate::controller::AdminError;
 use loggos_config::Configs;
 pub use state::SecurityState;
+pub(super) use state::acl_entries;
 
 /// How long a caller waits for the cached ACLs and users to be synced with the registry. After that, it
 /// decides by the cache as it is.

@@ -48,7 +48,7 @@ impl SecurityState {
         for (path, node) in nodes {
             let data = node.map(|node| node.data).filter(|data| !data.is_empty());
             if let Some(pattern) = access::pattern_at(&path) {
-                self.authorizer.set(pattern, data.map(|data| entries(&path, &data)).unwrap_or_default());
+                self.authorizer.set(pattern, data.map(|data| acl_entries(&path, &data)).unwrap_or_default());
             } else if let Some(entity) = access::entity_at(&path) {
                 self.set_configs(entity, data.map(|data| configs(&path, &data)).unwrap_or_default());
             } else if let Some((parent, name)) = path.rsplit_once('/') {
@@ -103,7 +103,7 @@ impl SecurityState {
 
 /// Parses a node's ACL entries. An unreadable node denies everything, since it may have held an ACL that
 /// denies.
-fn entries(path: &str, data: &[u8]) -> Vec<AclEntry> {
+pub(crate) fn acl_entries(path: &str, data: &[u8]) -> Vec<AclEntry> {
     AclRecord::from_bytes(data).map(|record| record.acls).unwrap_or_else(|error| {
         tracing::error!(
             path,
