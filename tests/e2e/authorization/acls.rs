@@ -47,7 +47,7 @@ async fn the_commands_create_explain_and_delete_acls_that_survive_a_restart() {
         "a read topic a*b",
         "a read topic **",
         "a write group g",
-        "a read topic t --host 10.0.0.0/8",
+        "a read topic t --host 10.0.0.0/33",
     ] {
         fixture.run(&format!("acl allow {useless}"), 2, &["would never match"]);
     }
@@ -55,6 +55,52 @@ async fn the_commands_create_explain_and_delete_acls_that_survive_a_restart() {
     fixture.run("acl delete allow shop write topic orders", 1, &["nothing was deleted"]);
     fixture.output("acl delete allow shop write topic orders*");
     assert_eq!(fixture.output("acl list shop"), "allow User:shop read topic orders*\n");
+}
+
+#[tokio::test]
+async fn an_acl_for_a_network_allows_and_denies_its_clients() {
+    let fixture = Fixture::new(Server::secured(&[]));
+    fixture.output("topic create orders");
+    fixture.output("acl allow shop describe topic orders --host 127.0.0.0/8");
+    fixture.output("acl deny shop all topic orders --host 10.0.0.0/8");
+    let shop = fixture.login("shop").await;
+    let described = async || call(&shop, 12, &metadata("orders")).await.topics[0].error_code;
+    assert_eq!(described().await, 0);
+    fixture.run("why shop describe orders", 0, &["no:", "counts only with --host in 127.0.0.0/8"]);
+    fixture.run("why shop describe orders --host 127.1.2.3", 0, &["yes:"]);
+
+    fixture.output("acl deny shop all topic orders --host 127.0.0.0/30");
+    assert_eq!(described().await, ErrorCode::TOPIC_AUTHORIZATION_FAILED.raw());
+
+    let mut malformed = acls("shop", "read topic orders");
+    malformed[0].entry.host = "10.0.0.0/33".to_owned();
+    let refusal = fixture.admin.create_acls(&malformed).await.expect_err("no network");
+    assert_eq!(refusal.code(), Some(ErrorCode::INVALID_REQUEST));
+}
+
+#[test]
+fn a_revocation_names_the_groups_whose_dead_letters_still_arrive() {
+    let fixture = Fixture::new(Server::secured(&[]));
+    for team in ["shop", "billing"] {
+        fixture.output(&format!("acl allow {team} read group {team}.*"));
+        fixture.output(&format!("acl allow {team} write topic dlq.shared"));
+        fixture.output(&format!("group configure {team}.queue --dead-letter=dlq.shared"));
+    }
+
+    let remedy = |group| format!("loggos group configure {group} --unset errors.deadletterqueue.topic.name");
+    fixture.run("acl delete allow shop write topic dlq.shared", 0, &[&remedy("shop.queue")]);
+    fixture.run("acl deny billing all topic dlq.*", 0, &[&remedy("billing.queue")]);
+    fixture.run("user delete billing", 0, &[&remedy("billing.queue")]);
+
+    fixture.output("acl allow shop write topic dlq.shared");
+    let denial =
+        "user = 'shop'\npermission = 'deny'\noperations = 'write'\nresource = 'topic'\nname = 'dlq.*'";
+    fixture.output("acl delete allow shop read group shop.*");
+    fixture
+        .scratch
+        .write("file.toml", format!("[users.shop]\npassword-file = 'password'\n[[acls]]\n{denial}"));
+    fixture.scratch.write("password", "a long enough password");
+    fixture.run("apply file.toml", 0, &[&remedy("shop.queue")]);
 }
 
 #[tokio::test]

@@ -9,7 +9,7 @@ use loggos_control::security::audit;
 use loggos_control::security::authorizer::{
     AclAction, AclDecision, Authorizer, allow_command, why_ineffective,
 };
-use loggos_protocol::acl::{ANY_USER, Acl, AclFilter, Operation, Resource, ResourceType, WILDCARD};
+use loggos_protocol::acl::{ANY_USER, Acl, AclFilter, Operation, Resource, ResourceType};
 use loggos_runtime::options::Bootstrap;
 use loggos_runtime::terminal;
 use serde::Serialize;
@@ -32,7 +32,7 @@ pub struct Options {
     #[arg(required = true, num_args = 1..=2)]
     resource: Vec<String>,
 
-    /// The client's address; without it, ACLs for a single address don't match
+    /// The client's address; without it, ACLs for an address or a network don't match
     #[arg(long, value_name = "IP")]
     host: Option<IpAddr>,
 
@@ -153,7 +153,9 @@ fn near_miss(acl: &Acl, action: AclAction<'_>, resource: Resource<'_>) -> Option
     } else if !is_theirs {
         Some(format!("\"{acl}\" is for another principal: names must be equal in full, case and spaces too"))
     } else {
-        let is_elsewhere = acl.entry.host != WILDCARD && acl.entry.host.parse() != Ok(action.host);
-        is_elsewhere.then(|| format!("\"{acl}\" counts only with --host {}", acl.entry.host))
+        let host = &acl.entry.host;
+        let inside = if host.contains('/') { "in " } else { "" };
+        let is_elsewhere = !acl.entry.matches_host(action.host);
+        is_elsewhere.then(|| format!("\"{acl}\" counts only with --host {inside}{host}"))
     }
 }

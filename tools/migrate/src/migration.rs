@@ -7,7 +7,7 @@ use clap::{Args, ValueEnum};
 use futures::{StreamExt, stream};
 use loggos_client::ClientError;
 use loggos_mirror::{Report, RouteOptions, Selection, Spec, TopicState, whole};
-use loggos_protocol::acl::{Acl, PatternType, Permission, ResourceType, WILDCARD};
+use loggos_protocol::acl::{Acl, PatternType, ResourceType, WILDCARD};
 use loggos_protocol::ids::TopicName;
 use loggos_runtime::client_config::{self, Target};
 use loggos_runtime::options::now;
@@ -325,16 +325,6 @@ impl<'a> Migration<'a> {
         let source = self.all_access(&self.old).await?;
         if source == Access::default() && records.is_empty() {
             return Ok(AccessPlan::default());
-        }
-
-        let denies_network = |acl: &&Acl| {
-            acl.entry.permission == Permission::Deny && acl.entry.host.contains('/') && self.concerns(acl)
-        };
-        if let Some(acl) = source.acls.iter().find(denies_network) {
-            return Err(Finding::Access {
-                what: "acls",
-                error: format!("'{acl}' names a network, and Loggos matches only single addresses"),
-            });
         }
 
         let target = target?;

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use loggos_protocol::acl::Operation::Alter;
 use loggos_protocol::acl::{
-    ANY_CODE, Acl, AclEntry, AclFilter, CLUSTER_NAME, InvalidValue, Operation, PatternFilter, PatternType,
-    Permission, Resource, ResourcePattern, ResourceType,
+    ANY_CODE, Acl, AclEntry, AclFilter, CLUSTER_NAME, HostPattern, InvalidValue, Operation, PatternFilter,
+    PatternType, Permission, Resource, ResourcePattern, ResourceType,
 };
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::create_acls_request::AclCreation;
@@ -37,6 +37,8 @@ enum InvalidAcl {
     ClusterName,
     #[error("the principal {0} has no type: write User:{0}")]
     PrincipalType(String),
+    #[error("Invalid CIDR notation '{0}': write a network as 10.0.0.0/8 or 2001:db8::/32")]
+    Network(String),
     #[error(transparent)]
     Code(#[from] InvalidValue),
 }
@@ -220,6 +222,10 @@ fn acl_of(creation: &AclCreation) -> Result<Acl, InvalidAcl> {
     }
     if !principal.contains(':') {
         return Err(InvalidAcl::PrincipalType(principal.to_string()));
+    }
+    // As in Kafka, only a host that is meant as a network must be valid.
+    if host.contains('/') && host.parse::<HostPattern>().is_err() {
+        return Err(InvalidAcl::Network(host.to_string()));
     }
 
     Ok(Acl {

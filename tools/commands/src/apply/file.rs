@@ -354,7 +354,7 @@ produce = "10 MB/s"
             (&format!("{acl}name = 'a*b'\noperations = 'read'"), 4, "* may only come last"),
             (&format!("{acl}name = 'a'\noperations = []"), 5, "invalid operation"),
             (&format!("{acl}name = 'a'\noperations = 'cluster-action'"), 5, "a topic has no operation"),
-            (&format!("{acl}name = 'a'\noperations = 'read'\nhost = '10.0.0.0/8'"), 6, "one IP address"),
+            (&format!("{acl}name = 'a'\noperations = 'read'\nhost = '10.0.0.0/33'"), 6, "a network such as"),
             ("[[quotas]]\nproduce = 1", 1, "a quota is for a user"),
             ("[[quotas]]\nuser = 'a'\nconnections = 1", 3, "only of an ip"),
             ("[[quotas]]\nuser = 'a'\nproduce = 0", 3, "from 1 to"),

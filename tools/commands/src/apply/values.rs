@@ -8,7 +8,7 @@ use std::str::FromStr;
 use loggos_config::Configs;
 use loggos_config::change::{Change, ConfigResourceType};
 use loggos_protocol::acl::{
-    Acl, CLUSTER_NAME, Operation, Permission, ResourcePattern, ResourceType, WILDCARD,
+    Acl, CLUSTER_NAME, HostPattern, Operation, Permission, ResourcePattern, ResourceType, WILDCARD,
 };
 use loggos_protocol::quota::{CLIENT_ID, ClientEntity, DEFAULT, IP, QuotaType, USER};
 use loggos_runtime::config_file::{Error, Node, Value, match_keys};
@@ -139,7 +139,7 @@ pub fn acls(table: &Node) -> Result<Vec<Acl>, Error> {
         Some(node) => word(node, &text(node)?)?,
         None => Permission::Allow,
     };
-    let host = fields.get("host").map(address_or_wildcard).transpose()?;
+    let host = fields.get("host").map(host_pattern).transpose()?;
     let pattern = pattern(&fields)?;
 
     let node = fields.require("operations")?;
@@ -194,6 +194,14 @@ fn user_or_wildcard(node: &Node) -> Result<String, Error> {
         name @ (WILDCARD | "ANONYMOUS") => Ok(name.to_owned()),
         name => user_name(name).map_err(|rule| node.error(rule)),
     }
+}
+
+fn host_pattern(node: &Node) -> Result<String, Error> {
+    let host = text(node)?;
+    if host.parse::<HostPattern>().is_err() {
+        return Err(node.expected("an IP address, a network such as 10.0.0.0/8, or *"));
+    }
+    Ok(host)
 }
 
 fn address_or_wildcard(node: &Node) -> Result<String, Error> {

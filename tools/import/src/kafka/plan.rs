@@ -6,7 +6,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use loggos_config::change::{Change, ConfigResourceType};
 use loggos_config::keys::topic::remote_storage_enable;
 use loggos_config::{ChangeError, Configs, is_sensitive};
-use loggos_protocol::acl::Permission;
 use loggos_protocol::ids::{BrokerId, PartitionId, TopicId, TopicName};
 use loggos_protocol::internal::{REMOTE_LOG_TOPIC, SHARE_STATE_TOPIC, TRANSACTIONS_TOPIC};
 use loggos_translate::{Verdict, is_restriction, successors};
@@ -58,10 +57,6 @@ pub enum Problem {
     Tiered(String),
     #[error("topic {0} has a config that Loggos can't apply; change it in Kafka first: {1}")]
     TopicConfig(String, ChangeError),
-    #[error(
-        "an ACL denies {0} from {1}, and Loggos matches only single addresses: replace it in Kafka first"
-    )]
-    DeniedNetwork(String, String),
 }
 
 #[derive(Debug, Default)]
@@ -107,18 +102,6 @@ impl Plan {
         plan.choose_replicas(summary, gone, &mut problems);
         plan.drop_internal_topics();
         plan.filter_configs(&mut problems);
-
-        for entry in plan.metadata.acls.values().flatten().filter(|entry| entry.host.contains('/')) {
-            let principal = entry.principal.clone();
-            let host = entry.host.clone();
-            match entry.permission {
-                Permission::Deny => problems.push(Problem::DeniedNetwork(principal, host)),
-                _ => {
-                    let note = format!("the access of {principal} from the network {host}");
-                    plan.metadata.left_behind.insert(note);
-                }
-            }
-        }
 
         if problems.is_empty() { Ok(plan) } else { Err(problems) }
     }

@@ -1,9 +1,7 @@
 //! Advice about ACLs, for logs and tools: the command that would allow a denied operation, and why an ACL can
 //! never match.
 
-use std::net::IpAddr;
-
-use loggos_protocol::acl::{Acl, Operation, PatternType, Resource, ResourceType, WILDCARD};
+use loggos_protocol::acl::{Acl, HostPattern, Operation, PatternType, Resource, ResourceType, WILDCARD};
 use loggos_protocol::ids::TopicName;
 use loggos_protocol::printable::{self, shell_word};
 
@@ -45,8 +43,8 @@ pub fn why_ineffective(Acl { pattern, entry }: &Acl) -> Option<&'static str> {
 
     if !entry.principal.starts_with(USER_TYPE) {
         Some("every principal begins with User:, in this letter case")
-    } else if entry.host != WILDCARD && entry.host.parse::<IpAddr>().is_err() {
-        Some("a host is one IP address or *, not a name or a network")
+    } else if entry.host.parse::<HostPattern>().is_err() {
+        Some("a host is an IP address, a network such as 10.0.0.0/8, or *")
     } else if pattern.resource_type == ResourceType::Topic
         && !is_wildcard
         && !TopicName::is_valid(&pattern.name)

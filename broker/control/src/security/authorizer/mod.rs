@@ -147,8 +147,7 @@ fn applies(entry: &AclEntry, action: AclAction<'_>) -> bool {
         (stated, requested) => stated == requested,
     };
 
-    let is_host = |host: IpAddr| host.to_canonical() == action.host.to_canonical();
-    covers && (entry.host == WILDCARD || entry.host.parse().is_ok_and(is_host))
+    covers && entry.matches_host(action.host)
 }
 
 /// The patterns of one resource type.

@@ -12,7 +12,7 @@ fn any_acl() -> impl Strategy<Value = Acl> {
         ResourcePattern { resource_type: ResourceType::Topic, name: name.to_owned(), pattern_type }
     });
     let principal = select(&["User:me", "User:me2", "User:*", "Group:me", "user:me"][..]);
-    let host = select(&["*", "*", "10.0.0.1", "10.0.0.2"][..]);
+    let host = select(&["*", "*", "10.0.0.1", "10.0.0.2", "10.0.0.0/31", "10.0.0.2/31"][..]);
     let operation = select(&[Operation::All, Operation::Write, Operation::Describe, Operation::Create][..]);
     (pattern, principal, host, operation, select(Permission::VALUES)).prop_map(
         |(pattern, principal, host, operation, permission)| Acl {
@@ -43,7 +43,7 @@ fn scan(acls: &[Acl], allow_if_no_acl: bool, name: &str) -> bool {
     let has = |permission, operations: &[Operation]| {
         entries.iter().any(|entry| {
             ["User:me", "User:*"].contains(&entry.principal.as_str())
-                && entry.host != "10.0.0.2"
+                && !entry.host.starts_with("10.0.0.2")
                 && entry.permission == permission
                 && operations.contains(&entry.operation)
         })
@@ -97,7 +97,12 @@ proptest! {
 
 #[test]
 fn hosts_are_compared_as_addresses() {
-    for (stored, peer) in [("::1", "::1"), ("0:0:0:0:0:0:0:1", "::1"), ("10.0.0.1", "::ffff:10.0.0.1")] {
+    for (stored, peer) in [
+        ("::1", "::1"),
+        ("0:0:0:0:0:0:0:1", "::1"),
+        ("10.0.0.1", "::ffff:10.0.0.1"),
+        ("10.0.0.0/8", "::ffff:10.0.0.1"),
+    ] {
         let mut acl = Acl::allow("User:me", Operation::All, ResourcePattern::cluster());
         acl.entry.host = stored.to_owned();
         assert!(applies(&acl.entry, AclAction { host: peer.parse().unwrap(), ..action(Operation::Alter) }));
