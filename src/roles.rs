@@ -11,8 +11,9 @@ use std::time::{Duration, Instant};
 use loggos_broker::api::LogLevels;
 use loggos_broker::listeners::ListenerSpec;
 use loggos_broker::{Broker, BrokerError, BrokerOptions};
+use loggos_console::Policy;
 use loggos_coordinator::CoordinatorOptions;
-use loggos_embedded::Guard;
+use loggos_embedded::{ChangeRules, Guard};
 use loggos_import::foreign_data;
 use loggos_protocol::address::{host_and_port, is_loopback};
 use loggos_protocol::ids::BrokerId;
@@ -217,9 +218,9 @@ async fn start_server(options: ServeOptions, mut broker_options: BrokerOptions) 
     check_imported(&options, &mut broker_options, &trust)?;
 
     let advertised: Vec<_> = endpoints::advertised_hosts(&broker_options.listeners()?).collect();
-    let (port, guard) = open_http(&options.common, &options.ensemble, advertised, &trust).await?;
-    let api = open_api(&options.api_listen, &port).await?;
     let policy = options.console.policy()?;
+    let (port, guard) = open_http(&options.common, &options.ensemble, advertised, &trust, policy).await?;
+    let api = open_api(&options.api_listen, &port).await?;
 
     let coordinator = if external {
         tracing::info!(
@@ -310,7 +311,7 @@ pub fn coordinate(mut options: CoordinatorRoleOptions) -> Result<ExitCode, Start
     let starting = async {
         let trust =
             security_options::open(&options.common, reach(&common.data_dir, &options.ensemble, None)?, "")?;
-        let (port, guard) = open_http(&options.common, &options.ensemble, None, &trust).await?;
+        let (port, guard) = open_http(&options.common, &options.ensemble, None, &trust, Policy::AUTO).await?;
         port.readiness().wait(FORMING);
 
         let part = if options.witness { Deployment::Witness } else { Deployment::Alone };
@@ -374,14 +375,21 @@ async fn open_http(
     ensemble: &EnsembleOptions,
     advertised: impl IntoIterator<Item = String>,
     trust: &Trust,
+    policy: Policy,
 ) -> Result<(Port, Arc<Guard>), StartError> {
     let servers = server_hosts(ensemble);
     let machine = host_address::host_name();
     let own = servers.chain(advertised).chain([machine]).collect();
     let names = Names { own, given: common.http_host.clone() };
     let listener = http::bind(common.http_listen).await?;
-    let guard = Arc::new(Guard::new(trust.clone()));
-    Ok((Port::open(listener, names, common.data_dir.clone(), trust.clone(), guard.clone())?, guard))
+
+    let changes = ChangeRules {
+        policy,
+        is_on_loopback: common.http_listen.ip().is_loopback(),
+        token: http::token::read_or_create(&common.data_dir),
+    };
+    let guard = Arc::new(Guard::new(trust.clone(), changes));
+    Ok((Port::open(listener, names, common.data_dir.clone(), guard.clone())?, guard))
 }
 
 /// Opens the port of `--api-listen`, if that is given.

@@ -117,8 +117,8 @@ fn warn_of_gaps(context: &BrokerContext, authentication: &Authentication) {
         }
     } else if context.security.is_enforcing() || !authentication.admits_anonymous() {
         tracing::warn!(
-            "logins and ACLs protect only Kafka's listeners here: the coordinator's port and /commands take \
-             anybody; keep them private, or run `loggos security required`"
+            "logins and ACLs don't protect the coordinator's port here, which takes anybody; keep it private, \
+             or run `loggos security required`"
         );
     }
 }

@@ -4,8 +4,9 @@
 //!
 //! Queries are GET, changes are POST. ZooKeeper's own changes are GET too: see [`is_change`].
 //!
-//! These handlers check no rights, because the HTTP port has done so: in a secured cluster a query needs
-//! Describe on the cluster, and a change needs Alter. The port also rejects requests from other sites.
+//! These handlers check no rights, because the HTTP port has done so. A change must pass the port's
+//! [`Policy`](crate::Policy), and where ACLs are enforced it needs Alter on the cluster. In a secured cluster
+//! a query needs Describe. The port also rejects requests from other sites.
 
 use axum::Router;
 use axum::extract::{Path, Query, State};
@@ -79,6 +80,8 @@ pub fn router(operator: Operator) -> Router {
         .route("/commands/voters", post(set_voters))
         .route("/commands/remove", post(remove))
         .route("/commands/transfer", post(transfer))
+        // Changes nothing, so that a command can learn ahead of a change whether the port would admit it.
+        .route("/commands/may_change", post(async || outcome("may_change", Ok(()))))
         .with_state(operator)
 }
 

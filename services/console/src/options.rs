@@ -1,4 +1,4 @@
-//! What the console allows, whatever a user's ACLs are.
+//! What the HTTP port allows, whatever a user's ACLs are.
 
 use clap::Args;
 use serde::{Deserialize, Serialize};
@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 #[group(id = "console-options")]
 #[serde(rename_all = "kebab-case")]
 pub struct Options {
-    /// What the web console may do: full, read or off; auto is full on loopback or after a login, and
-    /// otherwise read
+    /// What the web console and the other routes of its port may do: full, read or off; auto is full if the
+    /// port is on loopback or after a login, and otherwise read
     #[arg(long, env = "LOGGOS_CONSOLE", value_name = "MODE", default_value = "auto")]
     console: String,
 
@@ -23,22 +23,31 @@ pub struct Options {
 #[derive(Clone, Copy, Debug)]
 pub struct Policy {
     pub(super) is_on: bool,
-    pub(super) writes: Option<bool>,
+    writes: Option<bool>,
     pub(super) records: Option<bool>,
 }
 
 impl Policy {
+    /// The policy of `--console auto`.
+    pub const AUTO: Self = Self { is_on: true, writes: None, records: None };
+
+    /// Whether a request may change anything, on any route of the port. A user `is_trusted` after a login, or
+    /// if the port listens on loopback. The request's own address doesn't count, since it may be a proxy's.
+    pub fn allows_changes(self, is_trusted: bool) -> bool {
+        self.writes.unwrap_or(is_trusted)
+    }
+
     /// Whether records may be read, and whether they may be sent, by a user who is on loopback or logged in,
     /// or by one who is neither.
     pub fn allows_records(self, is_trusted: bool) -> (bool, bool) {
         let reads = self.is_on && self.records.unwrap_or(is_trusted);
-        (reads, reads && self.writes.unwrap_or(is_trusted))
+        (reads, reads && self.allows_changes(is_trusted))
     }
 
     /// Whether schemas may be read, and whether they may be changed. A user on loopback or with a login
     /// `is_trusted`.
     pub fn allows_schemas(self, is_trusted: bool) -> (bool, bool) {
-        (self.is_on, self.writes.unwrap_or(is_trusted))
+        (self.is_on, self.allows_changes(is_trusted))
     }
 }
 

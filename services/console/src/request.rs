@@ -45,7 +45,7 @@ impl Request {
 
     /// Whether the console offers changes to this user.
     pub fn may_write(&self) -> bool {
-        self.console.policy.writes.unwrap_or(self.is_trusted())
+        self.console.policy.allows_changes(self.is_trusted())
     }
 
     /// Whether the console shows keys, values and headers to this user.

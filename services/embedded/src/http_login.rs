@@ -1,6 +1,9 @@
 //! Authenticates HTTP requests by Basic, Bearer or a client certificate, and authorizes the operators'
 //! routes. Every route finds the [`Caller`] among the request's extensions. Those that act as the caller also
 //! find its [`Rights`], and their responses end when the login does.
+//!
+//! A change must pass the port's [`Policy`]. The routes that act as the caller apply it themselves, since
+//! some of their POSTs only read. For all other routes it is applied here.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
@@ -19,10 +22,11 @@ use loggos_broker::authentication::{
     Authentication, AuthenticationGrant, Authenticator, log_failed_handshake,
 };
 use loggos_broker::security::{ClientIdentity, Principal, Security};
-use loggos_console::coordinator_routes;
+use loggos_console::{Policy, coordinator_routes};
 use loggos_protocol::acl::{Operation, Resource};
-use loggos_runtime::http;
+use loggos_runtime::http::{self, OnApiPort, token};
 use loggos_schema_registry::{Permission, Rights};
+use loggos_trust::password::Password;
 use loggos_trust::stream::{Stream, starts_with_tls};
 use loggos_trust::{Mode, Subject, Trust};
 use rustls::pki_types::CertificateDer;
@@ -118,6 +122,9 @@ enum Route {
 }
 
 impl Route {
+    /// A request that may change something, and doesn't act as the caller.
+    const CHANGE: Self = Self::Cluster(Operation::Alter);
+
     fn of(request: &Request) -> Self {
         let path = request.uri().path();
         match (path, path.split('/').nth(1)) {
@@ -125,8 +132,8 @@ impl Route {
             ("/" | "/favicon.ico", _) => Self::Index,
             (_, Some("ui" | "api")) => Self::AsCaller,
             (_, Some(first)) if api::serves(first) => Self::AsCaller,
-            _ if !request.method().is_safe() => Self::Cluster(Operation::Alter),
-            _ if coordinator_routes::is_change(path) => Self::Cluster(Operation::Alter),
+            _ if !request.method().is_safe() => Self::CHANGE,
+            _ if coordinator_routes::is_change(path) => Self::CHANGE,
             ("/metrics", _) => Self::Metrics,
             _ => Self::Cluster(Operation::Describe),
         }
@@ -139,6 +146,7 @@ enum Rejection {
     NoLogin,
     NoUsers,
     Denied(Principal, Operation),
+    ReadOnly,
 }
 
 impl IntoResponse for Rejection {
@@ -154,6 +162,7 @@ impl IntoResponse for Rejection {
             Self::Denied(principal, operation) => {
                 forbidden(&format!("{principal} may not {operation:?} the cluster: see loggos acl"))
             }
+            Self::ReadOnly => forbidden("this port is read-only; see --console and docs/reference/ports.md"),
             Self::Starting => {
                 (StatusCode::SERVICE_UNAVAILABLE, "not ready: logins can't be checked now\n").into_response()
             }
@@ -183,15 +192,25 @@ struct Broker {
     security: Arc<Security>,
 }
 
+/// Who may change something through the HTTP port.
+pub struct ChangeRules {
+    pub policy: Policy,
+    /// Whether the port listens on loopback.
+    pub is_on_loopback: bool,
+    /// The [`token`] of the data directory, whose readers are exempt from `policy`.
+    pub token: Option<Password>,
+}
+
 /// Decides who may use the port.
 pub struct Guard {
     trust: Trust,
+    changes: ChangeRules,
     backend: watch::Sender<Backend>,
 }
 
 impl Guard {
-    pub fn new(trust: Trust) -> Self {
-        Self { trust, backend: watch::Sender::default() }
+    pub fn new(trust: Trust, changes: ChangeRules) -> Self {
+        Self { trust, changes, backend: watch::Sender::default() }
     }
 
     /// From now on the broker's users and ACLs apply.
@@ -261,13 +280,46 @@ impl Guard {
         Some((stream, Peer { chain, ..peer }))
     }
 
+    /// Whether all routes but the probes need TLS and a login. With `--secure`, that includes the time in
+    /// which a starting server learns its cluster's mode.
+    fn is_login_required(&self) -> bool {
+        self.trust.mode() == Mode::Required || self.trust.is_open_despite_flag()
+    }
+
+    /// Admits a [change](Route::CHANGE) if the policy allows it, or if the caller can read a server's data
+    /// directory. Such a caller could stop the server and edit its files, so the exception gives nothing
+    /// away.
+    async fn admit_change(
+        &self,
+        peer: &Peer,
+        login: Option<&HeaderValue>,
+        token: Option<&HeaderValue>,
+    ) -> Result<Caller, Rejection> {
+        let token = token.and_then(|token| token.to_str().ok()).map(Password::from);
+        let has_token = token.is_some() && token == self.changes.token;
+        // A cluster on loopback may enforce ACLs, and yet have no secret with which a command could log in.
+        if has_token && !self.is_login_required() {
+            return Ok(peer.caller_as(Principal::Server, "token"));
+        }
+
+        let caller = self.admit(peer, Route::CHANGE, login).await?;
+        let principal = &caller.identity.principal;
+        let reads_data_dir = has_token || *principal == Principal::Server;
+        let is_trusted = self.changes.is_on_loopback || matches!(principal, Principal::User(_));
+        if reads_data_dir || self.changes.policy.allows_changes(is_trusted) {
+            Ok(caller)
+        } else {
+            Err(Rejection::ReadOnly)
+        }
+    }
+
     async fn admit(
         &self,
         peer: &Peer,
         route: Route,
         login: Option<&HeaderValue>,
     ) -> Result<Caller, Rejection> {
-        let is_required = self.trust.mode() == Mode::Required;
+        let is_required = self.is_login_required();
         if is_required && !peer.is_encrypted {
             return Err(Rejection::Plaintext);
         }
@@ -335,9 +387,9 @@ impl Broker {
         is_required: bool,
     ) -> Result<Caller, Rejection> {
         let http = self.authentication.http();
-        // These routes show records, so they are no more open than Kafka's listeners.
+        // The routes that show records or make changes are no more open than Kafka's listeners.
         let is_closed = self.security.is_enforcing() || !self.authentication.admits_anonymous();
-        let needs_login = is_required || (route == Route::AsCaller && is_closed);
+        let needs_login = is_required || (matches!(route, Route::AsCaller | Route::CHANGE) && is_closed);
 
         // On an open port, a plain request's header may be meant for a proxy in front.
         let usable_login = if needs_login || peer.is_encrypted { login } else { None };
@@ -360,7 +412,7 @@ impl Broker {
         // An open cluster authorizes too, to report who would be denied.
         let is_allowed =
             self.security.authorize(&caller.identity, peer.address, operation, Resource::CLUSTER).await;
-        if is_allowed || !is_required {
+        if is_allowed || !needs_login {
             Ok(caller)
         } else {
             Err(Rejection::Denied(caller.identity.principal, operation))
@@ -393,7 +445,15 @@ async fn log_in(http: &Authenticator, peer: &Peer, login: &HeaderValue) -> Optio
 async fn check(guard: &Guard, peer: Peer, mut request: Request, next: Next) -> Response {
     let route = Route::of(&request);
     let login = request.headers_mut().remove(header::AUTHORIZATION);
-    let caller = match guard.admit(&peer, route, login.as_ref()).await {
+    let token = request.headers_mut().remove(token::HEADER);
+
+    // The policy is the HTTP port's. `--api-listen` has only routes that act as the caller.
+    let admitted = if route == Route::CHANGE && request.extensions().get::<OnApiPort>().is_none() {
+        guard.admit_change(&peer, login.as_ref(), token.as_ref()).await
+    } else {
+        guard.admit(&peer, route, login.as_ref()).await
+    };
+    let caller = match admitted {
         Ok(caller) => caller,
         Err(_) if route == Route::Probe => peer.caller_as(Principal::Unauthenticated, "none"),
         Err(rejection) => return reject(rejection),
@@ -402,7 +462,7 @@ async fn check(guard: &Guard, peer: Peer, mut request: Request, next: Next) -> R
 
     // The routes that act as the caller are audited where they make a change: in a broker or the schema
     // store.
-    let audited = (route == Route::Cluster(Operation::Alter)).then(|| request.uri().path().to_owned());
+    let audited = (route == Route::CHANGE).then(|| request.uri().path().to_owned());
 
     let response = if route == Route::AsCaller {
         if let Backend::Broker(broker) = guard.backend() {

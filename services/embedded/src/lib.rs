@@ -13,5 +13,5 @@ mod local;
 mod monitor;
 mod schema_validation;
 
-pub use http_login::Guard;
+pub use http_login::{ChangeRules, Guard};
 pub use local::Embedded;

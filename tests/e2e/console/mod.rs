@@ -12,6 +12,7 @@ mod healthy_groups;
 mod interop;
 #[cfg(feature = "librdkafka-tests")]
 mod previews;
+mod read_only;
 #[cfg(feature = "librdkafka-tests")]
 mod records;
 #[cfg(feature = "librdkafka-tests")]

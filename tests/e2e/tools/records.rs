@@ -204,4 +204,10 @@ fn profiles_name_clusters() {
     run("topic describe t", &[("LOGGOS_PROFILE", "prod")], 0, &[]);
     run("topic describe t --profile prod", &[("LOGGOS_BOOTSTRAP", &elsewhere.bootstrap())], 0, &[]);
     run("topic list --profile prdo", &[], 2, &["there are default, prod"]);
+
+    // A default without an address is not for any cluster that an option or a variable names.
+    site.dir.write("loggos/default.properties", "security.protocol=SSL\n");
+    run(&site.line("topic describe t"), &[], 0, &[]);
+    run(&site.line("load t --to lake"), &[], 0, &[]);
+    run("topic describe t", &[("LOGGOS_BOOTSTRAP", &site.server.bootstrap())], 0, &[]);
 }

@@ -187,6 +187,8 @@ pub fn start_with_journal(world: &World, host: Host, journal_dir: Option<&str>) 
     }
 
     let mut arguments = format!("serve --data-dir {DATA_DIR} --http-listen 0.0.0.0:{HTTP_PORT}");
+    // The operator changes the voters from a machine without a data directory.
+    arguments += " --console full";
     arguments += &membership_arguments(world, host);
     if world.plan.has_tier {
         arguments += &format!(" --tier {SHARED_MOUNT}/tier");

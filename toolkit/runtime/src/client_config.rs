@@ -89,8 +89,8 @@ fn profile_path(name: &str) -> PathBuf {
     named.unwrap_or_else(home).join("loggos").join(format!("{name}{EXTENSION}"))
 }
 
-/// The profile `default`, unless `bootstrap` names another cluster, which must not get its password.
-/// A profile without `bootstrap.servers` applies to every cluster, as the manual warns.
+/// The profile `default`, unless `bootstrap` names a broker that the profile doesn't list. That broker may be
+/// another cluster's, which must not get the password.
 pub fn default_profile(bootstrap: &[String]) -> Result<Option<ClientConfigFile>, ClientConfigError> {
     let path = profile_path("default");
     if !path.exists() {
@@ -98,17 +98,21 @@ pub fn default_profile(bootstrap: &[String]) -> Result<Option<ClientConfigFile>,
     }
 
     let file = read(Some(&path))?;
-    let is_own = |own: String| bootstrap.iter().all(|given| own.split(',').any(|address| address == given));
-    if file.bootstrap().is_none_or(is_own) { Ok(Some(file)) } else { Ok(None) }
+    let listed = file.bootstrap().unwrap_or_default();
+    let is_listed = |given: &String| listed.split(',').any(|address| address == given);
+    if bootstrap.iter().all(is_listed) { Ok(Some(file)) } else { Ok(None) }
 }
 
-/// The profile `default`, if it lists a broker on `host`. No other host must get its password.
-pub fn default_profile_of_host(host: &str) -> Result<Option<ClientConfigFile>, ClientConfigError> {
+/// The [`default_profile`], if it also lists a broker on `host`. No other host must get its password.
+pub fn default_profile_of_host(
+    bootstrap: &[String],
+    host: &str,
+) -> Result<Option<ClientConfigFile>, ClientConfigError> {
     let is_on_host =
         |address: &str| host_and_port(address).is_some_and(|(own, _)| own.eq_ignore_ascii_case(host));
     let has_host =
         |file: &ClientConfigFile| file.bootstrap().is_some_and(|own| own.split(',').any(is_on_host));
-    Ok(default_profile(&[])?.filter(has_host))
+    Ok(default_profile(bootstrap)?.filter(has_host))
 }
 
 /// Reads the file, if one is named.

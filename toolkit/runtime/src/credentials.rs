@@ -82,11 +82,11 @@ impl Credentials {
         })
     }
 
-    /// Reads the files that the options name, or else the default profile if it has a broker on `host`. It is
-    /// for a tool that connects to another port there, which may belong to a second cluster.
-    pub fn resolve_for_host(&self, host: &str) -> Result<Access, Failure> {
+    /// As [`resolve_for`](Self::resolve_for), but the default profile must also have a broker on `host`. It
+    /// is for a tool that connects to another port there, which may belong to a second cluster.
+    pub fn resolve_for_host(&self, bootstrap: &[String], host: &str) -> Result<Access, Failure> {
         self.resolve_or(|| {
-            let profile = client_config::default_profile_of_host(host)?;
+            let profile = client_config::default_profile_of_host(bootstrap, host)?;
             Ok(profile.map(|file| Access { file, is_guess: true, ..Access::default() }))
         })
     }

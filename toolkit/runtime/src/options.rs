@@ -36,7 +36,7 @@ impl From<BootstrapError> for Failure {
         match error {
             BootstrapError::Settings(failure) => failure,
             BootstrapError::LoginRequired(error) => Self::Failed(format!(
-                "{error}; pass it with --client-config FILE, or use --data-dir DIR on a server"
+                "{error}; pass it with --client-config FILE or --profile NAME, or use --data-dir DIR on a server"
             )),
             BootstrapError::Cluster(error) => error.into(),
         }
@@ -101,6 +101,13 @@ impl Bootstrap {
     /// The client config or the server's identity that these options select.
     pub fn access(&self) -> Result<Access, Failure> {
         self.credentials.resolve_for(&self.bootstrap)
+    }
+
+    /// As [`access`](Self::access), for the HTTP port that `--http` names, if any.
+    pub fn http_access(&self, http: Option<&str>) -> Result<Access, Failure> {
+        let Some(address) = http else { return self.access() };
+        let host = host_and_port(address).map_or(address, |(host, _)| host);
+        self.credentials.resolve_for_host(&self.bootstrap, host)
     }
 
     /// Whether `--bootstrap` or the client config of `access` names the brokers. Otherwise they are local.

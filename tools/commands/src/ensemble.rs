@@ -80,12 +80,12 @@ pub async fn run(command: Command) -> Result<(), Failure> {
             if json { json::print(&status["members"]) } else { print(&show_members(&status)) }
         }
         Command::Add(change) => {
-            let server = change.server.for_change().await?;
+            let server = change.server.for_coordinator_change().await?;
             let add: Vec<u64> = change.numbers.into_iter().map(u64::from).collect();
             amend_voters(&server, &add, &[]).await
         }
         Command::Replace(Swap { server, old, new }) => {
-            let server = server.for_change().await?;
+            let server = server.for_coordinator_change().await?;
             let status = call(&server, "GET", "status").await?;
             check_swap(&status, old.into(), new.into())?;
             amend_voters(&server, &[new.into()], &[old.into()]).await
@@ -115,7 +115,7 @@ async fn request_change(
     name: &str,
     numbers: impl IntoIterator<Item = u64>,
 ) -> Result<(), Failure> {
-    let server = server.for_change().await?;
+    let server = server.for_coordinator_change().await?;
     call(&server, "POST", &format!("{name}?servers={}", with_commas(numbers))).await?;
     print("done\n")
 }

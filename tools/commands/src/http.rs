@@ -3,14 +3,16 @@
 //! The options that choose a cluster name its brokers, and not this port. So a command gets its [`Endpoint`]
 //! from a [`Server`], which first compares the cluster ids of the two.
 
+use std::net::SocketAddr;
+
 use clap::Args;
-use loggos_protocol::address::host_and_port;
-use loggos_runtime::credentials::Access;
+use loggos_runtime::credentials::{Access, Credentials};
 use loggos_runtime::http::client::connect;
 pub use loggos_runtime::http::client::{Error, Request, Response, send};
-use loggos_runtime::http::{CLUSTER_ID_PATH, parse_cluster_id};
+use loggos_runtime::http::{CLUSTER_ID_PATH, parse_cluster_id, token};
 use loggos_runtime::options::Bootstrap;
 use loggos_runtime::telemetry::complain;
+use loggos_trust::password::Password;
 use loggos_trust::stream::Stream;
 
 use crate::Failure;
@@ -67,6 +69,11 @@ impl Server {
         Ok(endpoint)
     }
 
+    /// The port for a command that changes the coordinator's members or leader. Prints its address.
+    pub async fn for_coordinator_change(&self) -> Result<Endpoint, Failure> {
+        Ok(self.for_change().await?.with_data_dir(self.bootstrap.credentials()).await)
+    }
+
     /// The port that `--http` or the data directory gives, for a diagnosis while no broker responds.
     pub async fn given(&self) -> Option<Endpoint> {
         let access = self.access().ok()?;
@@ -85,13 +92,7 @@ impl Server {
     }
 
     fn access(&self) -> Result<Access, Failure> {
-        match &self.http {
-            Some(address) if !self.bootstrap.is_given() => {
-                let host = host_and_port(address).map_or(address.as_str(), |(host, _)| host);
-                self.bootstrap.credentials().resolve_for_host(host)
-            }
-            _ => self.bootstrap.access(),
-        }
+        self.bootstrap.http_access(self.http.as_deref())
     }
 
     async fn locate(&self) -> Result<(Endpoint, Check), Failure> {
@@ -125,6 +126,23 @@ impl Server {
 pub struct Endpoint {
     address: String,
     access: Access,
+    token: Option<LocalToken>,
+}
+
+/// The [`token`] of the local server's data directory, and that server's HTTP port.
+#[derive(Clone)]
+struct LocalToken {
+    token: Password,
+    port: u16,
+}
+
+impl LocalToken {
+    /// The token, if `stream` leads to its server. Any other server could misuse it.
+    fn for_stream(&self, stream: &Stream) -> Option<Password> {
+        let peer = stream.tcp().peer_addr().ok()?;
+        let is_local = peer.ip().is_loopback() || peer.ip() == stream.tcp().local_addr().ok()?.ip();
+        (is_local && peer.port() == self.port).then(|| self.token.clone())
+    }
 }
 
 impl Endpoint {
@@ -132,7 +150,8 @@ impl Endpoint {
     pub async fn new(http: Option<&str>, access: Access) -> Self {
         let with = |access: Access| {
             let address = http.map(str::to_owned).or_else(|| access.local_address("http"));
-            Self { address: address.unwrap_or_else(|| format!("127.0.0.1:{DEFAULT_PORT}")), access }
+            let address = address.unwrap_or_else(|| format!("127.0.0.1:{DEFAULT_PORT}"));
+            Self { address, access, token: None }
         };
 
         // No option named a guessed identity, so it may be another cluster's. The alternative has no TLS, and
@@ -142,6 +161,27 @@ impl Endpoint {
             return with(Access::default());
         }
         endpoint
+    }
+
+    /// Adds the proof that this command can read a server's data directory, if it can. A read-only port
+    /// changes the coordinator only with that proof. The directory's own server takes its token, and the
+    /// other servers its cluster secret.
+    pub async fn with_data_dir(mut self, credentials: &Credentials) -> Self {
+        let Some(data_dir) = credentials.data_dir() else { return self };
+        let Ok(access) = Credentials::of_data_dir(Some(data_dir.clone())).resolve() else { return self };
+
+        let own = access.local_address("http").and_then(|address| address.parse::<SocketAddr>().ok());
+        self.token =
+            token::read(&data_dir).zip(own).map(|(token, own)| LocalToken { token, port: own.port() });
+
+        let has_identity = self.access.file.security.settings().tls.is_some();
+        if has_identity || access.server.is_none() {
+            return self;
+        }
+
+        // The directory may be another cluster's, and then the handshake fails.
+        let as_server = Self { address: self.address.clone(), access, token: self.token.clone() };
+        if as_server.connect().await.is_ok() { as_server } else { self }
     }
 
     /// Prints where a change goes, on stderr because scripts read a command's result from stdout.
@@ -195,6 +235,7 @@ impl Endpoint {
 
         // Unlike SCRAM, HTTP sends the password itself.
         let login = if stream.is_tls() { authorization } else { None };
-        send(stream, Request { login, ..request }).await
+        let token = self.token.as_ref().and_then(|token| token.for_stream(&stream));
+        send(stream, Request { login, token, ..request }).await
     }
 }

@@ -29,6 +29,8 @@ pub struct Request<'a> {
     pub host: Option<&'a str>,
     /// The value of `Authorization`.
     pub login: Option<Password>,
+    /// The [token](super::token) of the server's data directory.
+    pub token: Option<Password>,
     pub json: Option<String>,
 }
 
@@ -69,7 +71,7 @@ pub async fn connect(address: &str) -> Result<TcpStream, Error> {
 /// Sends one request, and reads the whole response, for as long as it keeps arriving.
 #[boxed]
 pub async fn send(stream: Stream, request: Request<'_>) -> Result<Response, Error> {
-    let Request { method, path, host, login, json } = request;
+    let Request { method, path, host, login, token, json } = request;
     let exchange = async {
         let host = match host {
             Some(host) => host.to_owned(),
@@ -78,6 +80,9 @@ pub async fn send(stream: Stream, request: Request<'_>) -> Result<Response, Erro
         let mut request = axum::http::Request::builder().method(method).uri(path).header(HOST, host);
         if let Some(login) = login {
             request = request.header(AUTHORIZATION, login.expose());
+        }
+        if let Some(token) = token {
+            request = request.header(super::token::HEADER, token.expose());
         }
         let request = match json {
             Some(json) => request.header(CONTENT_TYPE, "application/json").body(Body::from(json))?,

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `routes` | the server; `/`, `/metrics`, `/healthz` (liveness), `/readyz` (readiness), `/status` |
 //! | `listener`, `guard` | connections; the hooks for TLS, authentication and authorization |
+//! | `token` | a command's proof that it can read the data directory |
 //! | `origin_check` | protection from cross-site requests |
 //! | `parameters` | query strings and forms |
 //! | `users`, `slots` | the Kafka clients that act as a request's user; a user's share of long requests |
@@ -23,6 +24,7 @@ mod origin_check;
 mod parameters;
 mod routes;
 mod slots;
+pub mod token;
 mod users;
 
 pub use cluster_id::{CLUSTER_ID_PATH, ClusterIdSource, parse_cluster_id};

@@ -7,14 +7,13 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::Router;
 use axum::extract::{ConnectInfo, Request, State};
 use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{Html, IntoResponse, Redirect, Response};
 use axum::routing::get;
+use axum::{Extension, Router};
 use loggos_boxed::boxed;
-use loggos_trust::Trust;
 use metrics_exporter_prometheus::PrometheusHandle;
 use parking_lot::Mutex;
 use tokio::net::TcpListener;
@@ -41,10 +40,6 @@ const PAGES: [(&str, &str); 5] = [
     ("/readyz/in-sync", "whether it has also caught up, so that a rolling restart may go on"),
     ("/readyz/can-stop", "whether the quorum and all partitions can spare it now"),
 ];
-
-/// What `/readyz` adds for a server that serves anonymous clients although it has `--secure`.
-const OPEN_DESPITE_FLAG: &str = "the cluster is OPEN although this server has --secure: anybody may connect without a \
-     login; finish with `loggos security required`";
 
 /// How a refusal of `/readyz/can-stop?accept-outage=true` begins, unless the server ignores that parameter.
 pub const CANNOT_STOP_YET: &str = "can't stop yet";
@@ -224,7 +219,6 @@ struct Shared {
     /// Where the role's routes run.
     runtime: Handle,
     data_dir: Option<PathBuf>,
-    trust: Trust,
 }
 
 impl Shared {
@@ -240,7 +234,6 @@ impl Shared {
             cluster_id: Slot::default(),
             runtime: Handle::current(),
             data_dir,
-            trust: Trust::default(),
         })
     }
 
@@ -262,6 +255,7 @@ impl Shared {
         // Without `with_state`, each request would build its route again.
         role.routes = role.routes.fallback(not_found).with_state(());
 
+        log_routes(&role.routes);
         self.role.set(role);
         self.ready.wait("");
     }
@@ -283,11 +277,10 @@ impl Port {
         listener: TcpListener,
         names: Names,
         data_dir: PathBuf,
-        trust: Trust,
         guard: Arc<dyn Guard>,
     ) -> Result<Self, HttpError> {
         let address = listener.local_addr().map_err(HttpError::Start)?;
-        let shared = Shared { guard, trust, ..Shared::new(Some(data_dir))? };
+        let shared = Shared { guard, ..Shared::new(Some(data_dir))? };
         let (stop, stopped) = oneshot::channel();
         let (end, ended) = oneshot::channel();
 
@@ -346,6 +339,7 @@ impl Port {
             .route(CLUSTER_ID_PATH, get(show_cluster_id))
             .fallback(route_of_api)
             .layer(from_fn_with_state(guard, check))
+            .layer(Extension(OnApiPort))
             .with_state(self.shared.clone())
             .into_make_service_with_connect_info::<Peer>();
 
@@ -381,6 +375,11 @@ impl Port {
     }
 }
 
+/// The test of a read-only port takes the routes from this line, so that it misses none.
+fn log_routes(routes: &Router) {
+    tracing::debug!(?routes, "the HTTP port serves these routes");
+}
+
 /// Serves on `listener` until `stop` resolves.
 async fn serve_until(
     listener: TcpListener,
@@ -399,8 +398,9 @@ async fn serve_until(
         .route(CLUSTER_ID_PATH, get(show_cluster_id))
         .fallback(route_of_role)
         .layer(from_fn_with_state(Arc::clone(&shared.guard), check))
-        .with_state(shared)
-        .into_make_service_with_connect_info::<Peer>();
+        .with_state(shared);
+    log_routes(&app);
+    let app = app.into_make_service_with_connect_info::<Peer>();
 
     let upkeep = async {
         loop {
@@ -479,8 +479,7 @@ async fn route_of_role(State(shared): State<Shared>, request: Request) -> Respon
 #[derive(Clone, Copy)]
 pub struct OnApiPort;
 
-async fn route_of_api(State(shared): State<Shared>, mut request: Request) -> Response {
-    request.extensions_mut().insert(OnApiPort);
+async fn route_of_api(State(shared): State<Shared>, request: Request) -> Response {
     let Some(api) = shared.api.get() else { return not_ready(&shared.ready.get()).into_response() };
     let responding = Router::clone(&api).call(request);
     responding.await.into_response()
@@ -593,16 +592,10 @@ async fn show_readiness(State(shared): State<Shared>, request: Request) -> (Stat
     }
 
     // Problems elsewhere are no reason to send clients away from here.
-    let role = shared.role.get();
-    let mut troubles = Vec::new();
-    if shared.trust.is_open_despite_flag() {
-        // Still ready, or a rolling restart that adds the flag would stop at the first server.
-        troubles.push(OPEN_DESPITE_FLAG.to_owned());
-    }
-    if shows_details && let Some(role) = role {
-        troubles.extend((role.troubles)());
-    }
-
+    let troubles = match shared.role.get() {
+        Some(role) if shows_details => (role.troubles)(),
+        _ => Vec::new(),
+    };
     let lines: String = troubles.into_iter().map(|trouble| trouble + "\n").collect();
     (StatusCode::OK, format!("ready\n{lines}"))
 }

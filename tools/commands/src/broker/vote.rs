@@ -38,7 +38,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(250);
 pub struct Ensemble(Endpoint);
 
 impl Ensemble {
-    /// Finds an HTTP port of the ensemble. `None` if none responds, and `broker` is no combined server.
+    /// Finds an HTTP port of the ensemble at which this command may remove the server of `broker`. `None` if
+    /// there is none, and `broker` is no combined server.
     pub async fn of_broker(
         cluster: &Cluster,
         broker: BrokerId,
@@ -52,7 +53,12 @@ impl Ensemble {
 
         let mut problems = Vec::new();
         for (index, address) in addresses.iter().enumerate() {
-            let probe = Self::at(address, bootstrap.access()?, cluster, is_first_chosen && index == 0);
+            let probe = async {
+                let endpoint = Endpoint::new(Some(address), bootstrap.http_access(Some(address))?).await;
+                let ensemble = Self(endpoint.with_data_dir(bootstrap.credentials()).await);
+                ensemble.check_port(address, cluster, broker, is_first_chosen && index == 0).await?;
+                Ok::<_, Failure>(ensemble)
+            };
             match timeout(PROBE_TIMEOUT, probe).await {
                 Ok(Ok(ensemble)) => return Ok(Some(ensemble)),
                 Ok(Err(Failure::Failed(why))) => problems.push(why),
@@ -74,19 +80,31 @@ impl Ensemble {
 
     /// Checks that the port at `address` is a coordination server's, and of `cluster`. Another cluster may
     /// have the same broker ids, and must not lose a voter. Only a port that `is_chosen` needs no cluster id.
-    async fn at(address: &str, access: Access, cluster: &Cluster, is_chosen: bool) -> Result<Self, Failure> {
-        let ensemble = Self(Endpoint::new(Some(address), access).await);
-        ensemble.membership().await?;
+    /// If `broker` has a server to remove, the port must also accept changes from this command.
+    async fn check_port(
+        &self,
+        address: &str,
+        cluster: &Cluster,
+        broker: BrokerId,
+        is_chosen: bool,
+    ) -> Result<(), Failure> {
+        let membership = self.membership().await?;
 
-        let comparison = match ensemble.0.cluster_id().await {
+        let comparison = match self.0.cluster_id().await {
             Ok(id) => cluster_id::compare_with(id, cluster).await,
             Err(why) => Comparison::Unknown(why),
         };
         match comparison {
-            Comparison::Same => Ok(ensemble),
-            Comparison::Unknown(_) if is_chosen => Ok(ensemble),
-            other => Err(Failure::Failed(other.describe(address))),
+            Comparison::Same => {}
+            Comparison::Unknown(_) if is_chosen => {}
+            other => return Err(Failure::Failed(other.describe(address))),
         }
+
+        if membership.server_of(broker).is_some() {
+            // Only a refusal is a failure. 0.9.0 lacks this route, but checks the same rights first.
+            self.0.request("POST", "/commands/may_change").await?;
+        }
+        Ok(())
     }
 
     async fn membership(&self) -> Result<Membership, Failure> {

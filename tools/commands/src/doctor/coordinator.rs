@@ -67,7 +67,7 @@ impl LocalCoordinator {
             return None;
         }
 
-        let endpoint = Endpoint::new(http, bootstrap.access().ok()?).await;
+        let endpoint = Endpoint::new(http, bootstrap.http_access(http).ok()?).await;
         let status = Status::deserialize(ensemble::call(&endpoint, "GET", "status").await.ok()?).ok()?;
         let local = Self { bootstrap: bootstrap.clone(), access, endpoint, status };
 
