@@ -4,7 +4,7 @@ use std::fmt;
 use std::net::{IpAddr, Ipv6Addr};
 use std::str::FromStr;
 
-use ipnet::{IpNet, Ipv6Net};
+use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use serde::{Deserialize, Serialize};
 
 /// The name that matches every resource, or every host.
@@ -285,10 +285,20 @@ impl FromStr for HostPattern {
         let network = match text.split_once('/') {
             None => text.parse::<IpAddr>().ok().map(|address| address.to_canonical().into()),
             Some((address, bits)) if address.contains(':') => ipv6_network(address, bits).map(IpNet::V6),
-            Some(_) => text.parse().ok().map(IpNet::V4),
+            Some((address, bits)) => ipv4_network(address, bits).map(IpNet::V4),
         };
         Ok(Self { network: Some(network.ok_or(InvalidHost)?) })
     }
+}
+
+/// Reads an IPv4 network as Kafka does, which takes a number with leading zeros as decimal.
+fn ipv4_network(address: &str, bits: &str) -> Option<Ipv4Net> {
+    let mut numbers = address.splitn(4, '.');
+    let mut octets = [0_u8; 4];
+    for octet in &mut octets {
+        *octet = numbers.next()?.parse().ok()?;
+    }
+    Ipv4Net::new(octets.into(), bits.parse().ok()?).ok()
 }
 
 /// Reads an IPv6 network as Kafka does, which accepts brackets, ignores a zone, and rejects a mapped IPv4
