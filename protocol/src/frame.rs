@@ -43,6 +43,7 @@ impl FrameDecoder {
     }
 
     /// How many more bytes the next frame needs at least; 0 when it is whole. A reader may reserve by it.
+    #[inline]
     pub fn missing(&self, buffer: &[u8]) -> Result<usize, FrameError> {
         let needed = match self.announced(buffer)? {
             Some(length) => PREFIX_LEN + length,

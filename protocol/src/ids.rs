@@ -129,6 +129,7 @@ impl Sequence {
 
 impl Timestamp {
     /// A reading of the system's clock; 0 if it is before 1970.
+    #[inline]
     pub fn from_system(time: SystemTime) -> Self {
         let elapsed = time.duration_since(UNIX_EPOCH).unwrap_or_default();
         Self::new(i64::try_from(elapsed.as_millis()).unwrap_or(i64::MAX))

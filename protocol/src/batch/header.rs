@@ -264,6 +264,7 @@ impl BatchHeader {
     }
 
     /// The header's bytes.
+    #[inline(always)]
     pub fn encode(&self) -> [u8; HEADER_LEN] {
         let mut raw = [0; HEADER_LEN];
         raw[0..8].copy_from_slice(&self.base_offset.raw().to_be_bytes());

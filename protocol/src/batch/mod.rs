@@ -22,6 +22,7 @@
 
 mod builder;
 mod codec;
+mod crc;
 mod decoder;
 mod error;
 mod header;

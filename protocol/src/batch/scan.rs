@@ -5,6 +5,7 @@ use bytes::{Buf, Bytes};
 
 use super::Batch;
 use super::BatchError;
+use super::crc::crc32c;
 use super::header::{BatchHeader, CRC_START};
 
 /// A borrowed batch: its header, and all its bytes.
@@ -26,7 +27,7 @@ impl BatchView<'_> {
     #[inline(always)]
     pub fn check_crc(&self) -> Result<(), BatchError> {
         let expected = self.header.crc;
-        let found = crc_fast::crc32_iscsi(&self.bytes[CRC_START..]);
+        let found = crc32c(&self.bytes[CRC_START..]);
         if expected == found { Ok(()) } else { Err(BatchError::Crc { expected, found }) }
     }
 }

@@ -142,10 +142,21 @@ pub const APIS: &[Api] = &[
     api(ApiKey::DeleteShareGroupOffsets, "DeleteShareGroupOffsets", 0, 0, 0),
 ];
 
+/// [`APIS`], indexed by the keys' numbers.
+static BY_NUMBER: [Option<&Api>; APIS[APIS.len() - 1].key as usize + 1] = {
+    let mut by_number = [None; _];
+    let mut index = 0;
+    while index < APIS.len() {
+        by_number[APIS[index].key as usize] = Some(&APIS[index]);
+        index += 1;
+    }
+    by_number
+};
+
 /// Looks a key up by its number.
+#[inline]
 pub fn find(key: i16) -> Option<&'static Api> {
-    let index = APIS.binary_search_by_key(&key, |api| api.key as i16).ok()?;
-    Some(&APIS[index])
+    *BY_NUMBER.get(usize::try_from(key).ok()?)?
 }
 
 /// Looks a key up; `None` for the keys that Loggos doesn't know.

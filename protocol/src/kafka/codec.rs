@@ -3,6 +3,8 @@
 //! The catch-all errors of the message structs are wrapped here, and nowhere else. Encoders return a whole
 //! frame with its length prefix, while decoders take a frame without it.
 
+use std::cell::Cell;
+
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use kafka_protocol::messages;
 use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion, StrBytes};
@@ -19,6 +21,11 @@ pub use kafka_protocol::protocol::Request as KafkaRequest;
 
 /// The initial capacity, so that small messages take one allocation.
 const INITIAL_CAPACITY: usize = 256;
+
+thread_local! {
+    /// The empty buffer of a small response that was sent, for this thread's next response.
+    static SPARE_RESPONSE: Cell<Option<BytesMut>> = const { Cell::new(None) };
+}
 
 /// A request's header, checked against the table of keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -124,7 +131,7 @@ where
 
 /// Starts a frame with a placeholder for the length, and the response header.
 pub(super) fn begin_response(header: &RequestHeader) -> BytesMut {
-    let mut out = BytesMut::with_capacity(INITIAL_CAPACITY);
+    let mut out = SPARE_RESPONSE.take().unwrap_or_else(|| BytesMut::with_capacity(INITIAL_CAPACITY));
     out.put_i32(0);
     out.put_i32(header.correlation_id);
     if header.api.response_header_version(header.version) >= 1 {
@@ -132,6 +139,14 @@ pub(super) fn begin_response(header: &RequestHeader) -> BytesMut {
         out.put_u8(0);
     }
     out
+}
+
+/// Drops a response's `frame`, or keeps its memory for the next response if it has never grown.
+pub fn recycle_response(mut frame: BytesMut) {
+    if frame.capacity() == INITIAL_CAPACITY {
+        frame.clear();
+        SPARE_RESPONSE.set(Some(frame));
+    }
 }
 
 /// Sets a frame's length, now that it's known.

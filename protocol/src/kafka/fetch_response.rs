@@ -104,6 +104,7 @@ pub(super) struct Parts<R> {
 }
 
 impl<R: Records> Parts<R> {
+    #[inline(always)]
     pub fn new(header: &RequestHeader) -> Self {
         Self {
             done: Vec::new(),
@@ -120,15 +121,21 @@ impl<R: Records> Parts<R> {
     }
 
     fn uvarint(&mut self, value: u32) {
-        put_varint(value.into(), |byte| self.buffer.put_u8(byte));
+        put_varint(value.into(), |byte| self.buffer.extend_from_slice(&[byte]));
     }
 
+    #[inline(always)]
     pub fn count(&mut self, count: usize) {
         let count = u32::try_from(count).expect("fewer than 4 billion partitions");
-        if self.flexible { self.uvarint(count + 1) } else { self.buffer.put_u32(count) }
+        if self.flexible {
+            self.uvarint(count + 1)
+        } else {
+            self.buffer.extend_from_slice(&count.to_be_bytes())
+        }
     }
 
     /// Truncates what an older version's length can't express.
+    #[inline(always)]
     pub fn text(&mut self, mut text: &str) {
         if self.flexible {
             self.count(text.len());

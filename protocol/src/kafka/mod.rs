@@ -53,7 +53,7 @@ mod unsupported_version;
 pub use api::{Api, ApiKey, VersionRange};
 pub use codec::{
     KafkaRequest, Request, RequestHeader, correlation_id, decode_body, decode_request, decode_response,
-    encode_body, encode_request, encode_response,
+    encode_body, encode_request, encode_response, recycle_response,
 };
 pub use error_code::ErrorCode;
 pub use private_tag::PrivateTag;

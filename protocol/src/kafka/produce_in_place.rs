@@ -74,6 +74,7 @@ impl<'a> ProduceReader<'a> {
 
     /// Lists the request's partitions. Each gets what `of_topic` has made of its topic, and the place of its
     /// records in the request's body.
+    #[inline(always)]
     pub fn read<T, P>(
         self,
         mut of_topic: impl FnMut(Topic<&'a str>) -> T,
@@ -92,7 +93,13 @@ impl<'a> ProduceReader<'a> {
 
             let partitions = cursor.partition_count().map_err(unreadable)?;
             // The count can't be trusted, so reserve only for the batches that the request has room for.
-            listed.reserve(partitions.min(cursor.rest.len() / HEADER_LEN));
+            let batches = partitions.min(cursor.rest.len() / HEADER_LEN);
+            if listed.is_empty() {
+                listed = Vec::with_capacity(batches);
+            } else {
+                listed.reserve(batches);
+            }
+
             for _ in 0..partitions {
                 let partition = PartitionId::new(i32::from_be_bytes(cursor.array().map_err(unreadable)?));
                 let records = cursor.bytes().map_err(unreadable)?.unwrap_or_default();
