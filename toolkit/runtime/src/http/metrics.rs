@@ -1,13 +1,15 @@
 //! The body of `/metrics`: the Prometheus recorder, and the metrics of the process and its disk.
 
 use std::path::Path;
-use std::sync::OnceLock;
+use std::sync::{LazyLock, OnceLock};
 use std::time::UNIX_EPOCH;
 
-use loggos_metrics::{Descriptor, Kind, Unit};
+use loggos_metrics::{Descriptor, Kind};
 use loggos_platform::process;
 use loggos_storage::space::disk_space;
-use metrics_exporter_prometheus::{BuildError, Matcher, PrometheusBuilder, PrometheusHandle};
+use metrics_exporter_prometheus::{BuildError, PrometheusBuilder, PrometheusHandle};
+
+use super::histograms::{BucketRecorder, Histograms};
 
 loggos_metrics::declare! {
     BUILD_INFO: Gauge(Number) = "loggos_build_info", "Always 1; the label is the version that runs";
@@ -24,11 +26,9 @@ loggos_metrics::declare! {
         "The file system of the data directory: its size (total), and what is free of it";
 }
 
-/// Upper bounds of the latency histograms, in seconds: from a write in cache to a stalled disk.
-const LATENCY_BUCKETS_SECONDS: [f64; 13] =
-    [0.000_1, 0.000_25, 0.000_5, 0.001, 0.002, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 1.0, 5.0];
-/// Upper bounds of histograms that count.
-const COUNT_BUCKETS: [f64; 11] = [1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0, 1024.0, 4096.0];
+static HISTOGRAMS: LazyLock<Histograms> = LazyLock::new(|| {
+    Histograms::new(loggos_metrics::declared().into_iter().filter(|metric| metric.kind == Kind::Histogram))
+});
 
 /// A process has one recorder, even if its server starts several times.
 static RECORDER: OnceLock<PrometheusHandle> = OnceLock::new();
@@ -39,17 +39,12 @@ pub fn install() -> Result<PrometheusHandle, BuildError> {
         return Ok(recorder.clone());
     }
 
-    let declared = loggos_metrics::declared();
-    let latencies =
-        declared.iter().filter(|metric| (metric.kind, metric.unit) == (Kind::Histogram, Unit::Seconds));
-    let mut builder = PrometheusBuilder::new().set_buckets(&COUNT_BUCKETS)?;
-    for metric in latencies {
-        builder = builder
-            .set_buckets_for_metric(Matcher::Full(metric.name.to_owned()), &LATENCY_BUCKETS_SECONDS)?;
-    }
+    let others = PrometheusBuilder::new().build_recorder();
+    let recorder = others.handle();
+    let installed = metrics::set_global_recorder(BucketRecorder { histograms: &HISTOGRAMS, others });
+    installed.map_err(|metrics::SetRecorderError(ours)| metrics::SetRecorderError(ours.others))?;
 
-    let recorder = builder.install_recorder()?;
-    for metric in declared {
+    for metric in loggos_metrics::declared() {
         debug_assert!(metric.kind != Kind::Counter || metric.name.ends_with("_total"), "{metric:?}");
         // The recorder keeps one text for a name, whatever its kind.
         metrics::describe_gauge!(metric.name, metric.help);
@@ -73,11 +68,11 @@ pub fn render(recorder: &PrometheusHandle, data_dir: Option<&Path>) -> String {
     if let Some(dir) = data_dir {
         record_disk(dir);
     }
-    recorder.run_upkeep();
 
     // A gauge can't be removed, so NaN stands for a value that is unknown.
-    let known: String =
+    let mut known: String =
         recorder.render().split_inclusive('\n').filter(|line| !line.ends_with(" NaN\n")).collect();
+    HISTOGRAMS.render(&mut known).expect("a string takes any text");
     known + &processor_time()
 }
 

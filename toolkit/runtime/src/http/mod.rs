@@ -11,13 +11,14 @@
 //! | `forming` | what `/readyz` says while a new cluster forms |
 //! | `cluster_id` | `/v1/metadata/id` |
 //! | `client` | the tools' requests |
-//! | `metrics` | the body of `/metrics` |
+//! | `metrics`, `histograms` | the body of `/metrics` |
 
 pub mod client;
 mod cluster_id;
 mod error;
 mod forming;
 mod guard;
+mod histograms;
 mod listener;
 pub mod metrics;
 mod origin_check;

@@ -5,7 +5,6 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::extract::{ConnectInfo, Request, State};
 use axum::http::{HeaderMap, StatusCode, Uri, header};
@@ -30,8 +29,6 @@ use super::metrics;
 use super::origin_check::{self, Names};
 use super::parameters::Parameters;
 
-/// How often histogram samples are moved into their buckets, so that they stay bounded without scrapes.
-const UPKEEP_EVERY: Duration = Duration::from_secs(5);
 /// The routes that `/` lists for every process.
 const PAGES: [(&str, &str); 5] = [
     ("/metrics", "numbers for Prometheus"),
@@ -386,7 +383,6 @@ async fn serve_until(
     shared: Shared,
     stop: impl Future<Output = ()> + Send + 'static,
 ) -> std::io::Result<()> {
-    let metrics = shared.metrics.clone();
     let listener = Listener::new(listener, Arc::clone(&shared.guard));
     let app = Router::new()
         .route("/", get(index))
@@ -402,16 +398,7 @@ async fn serve_until(
     log_routes(&app);
     let app = app.into_make_service_with_connect_info::<Peer>();
 
-    let upkeep = async {
-        loop {
-            tokio::time::sleep(UPKEEP_EVERY).await;
-            metrics.run_upkeep();
-        }
-    };
-    tokio::select! {
-        served = axum::serve(listener, app).with_graceful_shutdown(stop).into_future() => served,
-        () = upkeep => Ok(()),
-    }
+    axum::serve(listener, app).with_graceful_shutdown(stop).await
 }
 
 /// Serves on `listener` until `stopped` is set, with the result of `status` at `/status`.
