@@ -496,7 +496,7 @@ impl Log {
 
     /// Runs a write to this log. If the broker has several log directories, the calling thread's other async
     /// tasks move to another thread meanwhile, so that a hung disk doesn't stall them.
-    #[inline]
+    #[inline(always)]
     pub fn write_isolated<T>(&self, write: impl FnOnce() -> T) -> T {
         let isolation = self.isolation();
         if !isolation.is_enabled() {

@@ -155,8 +155,7 @@ impl UnflushedBatches {
 
         let spend = |credit: usize| (credit > 0).then(|| credit.saturating_sub(bytes));
         let is_read = log.cache_credit.try_update(Ordering::Relaxed, Ordering::Relaxed, spend).is_ok();
-        let pause =
-            self.appended_at.replace(now).map(|last| Duration::from_millis(now.raw().abs_diff(last.raw())));
+        let pause_ms = self.appended_at.replace(now).map(|last| now.raw().abs_diff(last.raw()));
 
         self.write_mode = if !config.flushes_each_append() {
             // These records aren't flushed at once, so write them to the page cache now instead of buffering
@@ -167,7 +166,7 @@ impl UnflushedBatches {
             && (self.sync != SegmentSync::Idle || self.may_bypass(log, bytes))
         {
             WriteMode::Direct
-        } else if pause.is_some_and(|pause| pause < BUFFER_LIFETIME) {
+        } else if pause_ms.is_some_and(|ms| u128::from(ms) < BUFFER_LIFETIME.as_millis()) {
             WriteMode::Buffered
         } else {
             WriteMode::Immediate
@@ -226,7 +225,7 @@ impl UnflushedBatches {
         self.held.push(written);
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn flush_if_due(&mut self, log: &Log, config: &TopicConfig) {
         if self.records == 0 {
             return;
@@ -322,7 +321,7 @@ impl UnflushedBatches {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn note_dirty(&mut self, log: &Log, bytes: usize) {
         let was_due = self.dirty_bytes >= WRITEBACK_BYTES;
         self.dirty_bytes += bytes;
@@ -331,7 +330,7 @@ impl UnflushedBatches {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn charge(&mut self, log: &Log) {
         let bytes = if self.sync == SegmentSync::Idle { 0 } else { self.bytes };
         if bytes != self.charged {

@@ -39,7 +39,7 @@ impl LogWriter {
     }
 
     /// Gives a batch its offsets and its leader epoch, and writes it.
-    #[inline]
+    #[inline(always)]
     pub(super) fn append_at_end(
         &mut self,
         log: &Log,

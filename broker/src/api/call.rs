@@ -8,7 +8,7 @@ use futures::FutureExt;
 use loggos_budget::Permit;
 use loggos_protocol::error::WireError;
 use loggos_protocol::kafka::fetch_response::Part;
-use loggos_protocol::kafka::{ApiKey, Request, encode_response};
+use loggos_protocol::kafka::{ApiKey, Request, RequestHeader, encode_response};
 
 use super::entry_limit::EntryLimit;
 use super::guard::{AuthorizationResult, RequestAuthorizer, ResponseAmendment};
@@ -16,7 +16,6 @@ use super::{
     ApiConnection, BrokerContext, ConvertedResponse, MemoryLease, RequestContext, RequestSource,
     ServedRequest, dispatch, leader_change, throttling,
 };
-use crate::delegation;
 use crate::log::LogSlice;
 use crate::log_dirs::ReplicaKey;
 use crate::partition::Partition;
@@ -68,7 +67,7 @@ impl HandlerResult {
     }
 
     /// Keeps `room`, a reservation in the broker's memory budget for requests, until the response is ready.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn holding(self, room: Option<MemoryLease>) -> Self {
         match (self, room) {
             (Self::Pending(pending), Some(room)) => Self::pending(pending.inspect(|_| drop(room))),
@@ -84,15 +83,13 @@ impl HandlerResult {
 pub async fn begin(
     broker: &Arc<BrokerContext>,
     connection: &Arc<ApiConnection>,
-    request: Request,
+    request: &Request,
     source: RequestSource,
     permit: &mut Option<Permit>,
 ) -> HandlerResult {
     let security = &broker.security;
     let header = &request.header;
-    let (identity, address) =
-        delegation::sender(connection.identity(), connection.peer, header.client_id.as_deref());
-    let access = ClientAccess::new(security, identity, address, header.client_id.clone());
+    let access = connection.access(security, header.client_id.as_ref());
     broker.facts.clients.count(&connection.client, connection.peer.ip(), header);
 
     // A request is tried once more after a refresh of the ACLs or a wait for a leader change, and `is_final`
@@ -109,20 +106,20 @@ pub async fn begin(
     let mut throttle = ConnectionThrottle::default();
     if header.key() != ApiKey::ApiVersions {
         access.report_if_insecure();
-        throttle = security.quotas.throttle(&connection.throttle, access.principal(), access.client_id());
         if security.store.has_quotas() {
+            throttle = security.quotas.throttle(&connection.throttle, access.principal(), access.client_id());
             Box::pin(throttling::admit(&throttle, header, request.body.len(), permit)).await;
         }
     }
 
     let mut limit = match source {
-        RequestSource::Client => EntryLimit::of(broker, &access, &request),
+        RequestSource::Client => EntryLimit::of(broker, &access, request),
         RequestSource::Converter => EntryLimit::None,
     };
     let context = RequestContext {
         broker: Arc::clone(broker),
         connection: Arc::clone(connection),
-        header: header.clone(),
+        header: RequestHeader { client_id: None, ..*header },
         source,
         access,
         throttle,
@@ -130,8 +127,7 @@ pub async fn begin(
     };
 
     loop {
-        let call =
-            RequestAttempt { context: &context, request: &request, entries_max: limit.entries(), is_final };
+        let call = RequestAttempt { context: &context, request, entries_max: limit.entries(), is_final };
         match throttling::timed(&context.throttle, || dispatch(&call)) {
             Ok(AttemptOutcome::Begun(progress)) => {
                 let progress = throttling::timed_progress(context.throttle, progress);
@@ -153,7 +149,7 @@ pub async fn begin(
                 is_final = true;
             }
             Err(AdmissionError::TooManyEntries) => {
-                if let Err(refusal) = Box::pin(limit.raise(&request)).await {
+                if let Err(refusal) = Box::pin(limit.raise(request)).await {
                     return HandlerResult::Complete(ResponseAction::Close(refusal.to_string()));
                 }
             }
@@ -239,6 +235,7 @@ impl<'a> RequestAttempt<'a> {
     /// Like [`RequestAttempt::admit`], for a handler that parses the body itself. `read` parses and
     /// authorizes the request, and gets a [`RequestAuthorizer`] for that unless authorization is off. `read`
     /// must have no side effects, because after a denial the ACLs are refreshed and `read` runs again.
+    #[inline(always)]
     pub(super) fn admit_in_place<T>(
         &self,
         read: impl FnOnce(&Request, Option<&mut RequestAuthorizer<'_>>) -> Result<T, WireError>,
@@ -273,6 +270,7 @@ impl<'a> RequestAttempt<'a> {
         !is_routine && self.context.security.audit.records(EventKind::Change)
     }
 
+    #[inline]
     fn check(&self, is_audited: bool) -> Option<RequestAuthorizer<'a>> {
         (self.context.access.enforcement() != Enforcement::Off).then(|| RequestAuthorizer {
             context: self.context,
@@ -321,7 +319,7 @@ impl<'a> RequestAttempt<'a> {
             ..self.context.access.event(EventKind::Change, self.context.header.api.name)
         };
         Some(Box::new(PendingAuditEvent {
-            access: self.context.access.clone(),
+            access: Arc::clone(&self.context.access),
             event,
             transitions: AuditedChanges::default(),
         }))
@@ -331,7 +329,7 @@ impl<'a> RequestAttempt<'a> {
 /// The audit event of a change in progress. The event is recorded on drop, so a client can't evade the audit
 /// log by disconnecting.
 pub(super) struct PendingAuditEvent {
-    access: ClientAccess,
+    access: Arc<ClientAccess>,
     event: AuditEvent,
     transitions: AuditedChanges,
 }

@@ -1,13 +1,13 @@
 //! The state that the requests of one connection share.
 
-use std::future::poll_fn;
 use std::net::SocketAddr;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::task::Poll;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
-use futures::FutureExt;
+use loggos_protocol::kafka::StrBytes;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -17,11 +17,13 @@ use super::fetch::backlog::ConsumerBacklog;
 use super::fetch::interruption::FetchInterrupter;
 use super::fetch::pipeline::FetchPipeline;
 use super::fetch::session_cache::FetchSessions;
+use super::names::detached;
 use super::request_order::RequestOrder;
+use crate::delegation;
 use crate::group::ClientConnection;
 use crate::lazy_timer::LazyTimer;
-use crate::partition::ProducerOrder;
-use crate::security::{ClientIdentity, ConnectionThrottle};
+use crate::partition::{AckTicket, ProducerOrder};
+use crate::security::{ClientAccess, ClientIdentity, ConnectionThrottle, Security};
 use crate::share_delivery::{ShareSession, ShareSessionGuard};
 use crate::stats::clients::ConnectionStats;
 
@@ -32,7 +34,7 @@ pub struct ApiConnection {
     pub(super) local: LocalEndpoint,
     /// Whether the client is still connected, and so still waits for responses.
     pub(super) presence: ClientConnection,
-    identity: Mutex<Arc<ClientIdentity>>,
+    login: Mutex<ConnectionLogin>,
     pub(super) throttle: Mutex<ConnectionThrottle>,
     pub(super) client: Arc<ConnectionStats>,
     pub(super) knows_silent: KnownSilences,
@@ -48,7 +50,17 @@ pub struct ApiConnection {
     pub(crate) overtaking: FetchInterrupter,
     pub(super) backlog: ConsumerBacklog,
     timer: Mutex<LazyTimer>,
+    /// The ticket of an answered Produce, whose memory serves the next one.
+    spare_ticket: Mutex<Option<AckTicket>>,
     share_sessions: Mutex<Vec<ShareSessionGuard>>,
+}
+
+#[derive(Default)]
+struct ConnectionLogin {
+    identity: Arc<ClientIdentity>,
+    /// What `identity` and the client id of the latest request have given. It holds no decisions, so a change
+    /// of the ACLs can't outdate it.
+    access: Option<Arc<ClientAccess>>,
 }
 
 impl Drop for ApiConnection {
@@ -63,7 +75,7 @@ impl ApiConnection {
             peer,
             local,
             presence: ClientConnection::default(),
-            identity: Mutex::default(),
+            login: Mutex::default(),
             throttle: Mutex::default(),
             client: Arc::default(),
             knows_silent: KnownSilences::default(),
@@ -76,32 +88,67 @@ impl ApiConnection {
             overtaking: FetchInterrupter::default(),
             backlog: ConsumerBacklog::new(round_trip),
             timer: Mutex::default(),
+            spare_ticket: Mutex::default(),
             share_sessions: Mutex::default(),
         }
     }
 
     #[inline]
     pub fn identity(&self) -> Arc<ClientIdentity> {
-        Arc::clone(&self.identity.lock())
+        Arc::clone(&self.login.lock().identity)
+    }
+
+    /// The client that has sent a request with `client_id`. The requests of a connection share it while their
+    /// login and client id stay the same.
+    #[inline]
+    pub(super) fn access(&self, security: &Arc<Security>, client_id: Option<&StrBytes>) -> Arc<ClientAccess> {
+        let mut login = self.login.lock();
+        if let Some(access) = &login.access
+            && access.client_id() == client_id.map_or("", StrBytes::as_str)
+        {
+            return Arc::clone(access);
+        }
+
+        std::hint::cold_path();
+        let client_id = client_id.map(detached);
+        let (identity, address) =
+            delegation::sender(Arc::clone(&login.identity), self.peer, client_id.as_deref());
+        Arc::clone(login.access.insert(Arc::new(ClientAccess::new(security, identity, address, client_id))))
     }
 
     /// Sets the identity for the requests that begin from now on.
     pub fn set_identity(&self, identity: ClientIdentity) {
         self.client.set_user(identity.principal.to_string());
-        *self.identity.lock() = Arc::new(identity);
+        *self.login.lock() = ConnectionLogin { identity: Arc::new(identity), access: None };
     }
 
-    /// Awaits `work`, but not beyond `deadline`. All calls share the connection's one timer, which is enough
-    /// because a connection awaits its Produce responses one at a time.
-    pub(super) fn until(
+    /// A ticket for a Produce with so many `batches`.
+    #[inline]
+    pub(super) fn take_ticket(&self, batches: usize) -> AckTicket {
+        let spare = self.spare_ticket.lock().take();
+        spare.map_or_else(|| AckTicket::new(batches), |spare| spare.renewed(batches))
+    }
+
+    #[inline]
+    pub(super) fn return_ticket(&self, ticket: AckTicket) {
+        if ticket.is_reusable() {
+            *self.spare_ticket.lock() = Some(ticket);
+        }
+    }
+
+    /// Waits for `ticket`, but not beyond `deadline`. All calls share the connection's one timer, which is
+    /// enough because a connection awaits its Produce responses one at a time.
+    #[inline]
+    pub(super) fn poll_ticket(
         &self,
+        ticket: &mut AckTicket,
         deadline: Instant,
-        mut work: impl Future<Output = ()> + Unpin,
-    ) -> impl Future<Output = ()> {
-        poll_fn(move |task| match work.poll_unpin(task) {
+        task: &mut Context<'_>,
+    ) -> Poll<()> {
+        match Pin::new(ticket).poll(task) {
             Poll::Ready(()) => Poll::Ready(()),
             Poll::Pending => self.timer.lock().poll_until(deadline, task),
-        })
+        }
     }
 
     /// Makes a share session end with this connection.

@@ -220,9 +220,10 @@ pub enum RequestSource {
 pub(super) struct RequestContext {
     pub broker: Arc<BrokerContext>,
     pub connection: Arc<ApiConnection>,
+    /// Without the client id, which `access` has, and which would keep the request's frame in memory.
     pub header: RequestHeader,
     pub source: RequestSource,
-    pub access: ClientAccess,
+    pub access: Arc<ClientAccess>,
     pub throttle: ConnectionThrottle,
     /// Collects the old and new values for the audit log; `None` unless the request is audited.
     pub transitions: Option<AuditedChanges>,
@@ -239,6 +240,11 @@ impl Deref for RequestContext {
 impl RequestContext {
     pub(super) const fn version(&self) -> i16 {
         self.header.version
+    }
+
+    /// The `client.id`, unless it is missing or empty.
+    pub(super) fn client_id(&self) -> Option<&str> {
+        Some(self.access.client_id()).filter(|id| !id.is_empty())
     }
 
     /// The `client.id`, and the client's host as Kafka shows it: `/127.0.0.1`.

@@ -26,7 +26,7 @@ impl RequestContext {
         let what = format_args!("{code} for {what:.DESCRIPTION_MAX$}");
         rejection_log::report(
             self.connection.peer,
-            self.header.client_id.as_deref(),
+            self.client_id(),
             &ClientRejection::new(RejectionKind::ErrorCode(code.raw()), what, remedy),
         );
     }

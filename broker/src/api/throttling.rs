@@ -99,7 +99,7 @@ pub(super) fn timed<T>(throttle: &ConnectionThrottle, work: impl FnOnce() -> T) 
 
 /// Wraps the future of a pending response, so that the time spent polling it is charged to the
 /// `request_percentage` quota. Time spent waiting is not charged.
-#[inline]
+#[inline(always)]
 pub(super) fn timed_progress(throttle: ConnectionThrottle, progress: HandlerResult) -> HandlerResult {
     match progress {
         HandlerResult::Pending(mut future) if throttle.limit(QuotaType::Request).is_some() => {

@@ -15,6 +15,8 @@ pub type ProduceAck = Result<(), ErrorCode>;
 
 /// The value of a slot without a verdict, which is no error code.
 const UNDECIDED: i32 = i32::MIN;
+/// A larger ticket is not kept for reuse: its allocation is nothing beside its batches.
+const REUSED_SLOTS_MAX: usize = 64;
 
 /// A request's side of the wait. As a future, it is ready while each of its [`AckWaiter`]s has a verdict.
 #[derive(Debug)]
@@ -48,6 +50,24 @@ impl AckTicket {
         }))
     }
 
+    /// As [`Self::new`], in this ticket's memory unless a waiter still has that.
+    #[inline]
+    pub fn renewed(mut self, batches: usize) -> Self {
+        let Some(results) = Arc::get_mut(&mut self.0) else { return Self::new(batches) };
+        results.slots.clear();
+        for _ in 0..batches {
+            results.slots.push(AtomicI32::new(UNDECIDED));
+        }
+        self
+    }
+
+    /// Whether this ticket is worth keeping for [`Self::renewed`]. A ticket with waiters must be dropped
+    /// instead, which tells them that they are abandoned.
+    #[inline]
+    pub fn is_reusable(&self) -> bool {
+        !self.has_waiters() && self.0.slots.capacity() <= REUSED_SLOTS_MAX
+    }
+
     /// The waiter for the batch with the index `slot`. Each batch has at most one.
     #[inline]
     pub fn waiter(&self, slot: usize) -> AckWaiter {
@@ -63,6 +83,7 @@ impl AckTicket {
         Some(ErrorCode::new(code).ok())
     }
 
+    #[inline]
     fn has_waiters(&self) -> bool {
         self.0.waiters.load(Ordering::Acquire) > 0
     }
@@ -71,6 +92,7 @@ impl AckTicket {
 impl Future for AckTicket {
     type Output = ();
 
+    #[inline]
     fn poll(self: Pin<&mut Self>, task: &mut Context<'_>) -> Poll<()> {
         if self.has_waiters() {
             self.0.request.register(task.waker());
@@ -123,6 +145,26 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn a_renewed_ticket_has_no_verdict_of_an_earlier_request() {
+        let ticket = AckTicket::new(2);
+        ticket.waiter(0).decide(Ok(()));
+        let mut late = ticket.waiter(1);
+        assert!(!ticket.is_reusable());
+
+        let ticket = ticket.renewed(2);
+        assert!(late.is_abandoned());
+        late.decide(Ok(()));
+        drop(late);
+        assert_eq!([ticket.verdict(0), ticket.verdict(1)], [None; 2]);
+
+        ticket.waiter(0).decide(Ok(()));
+        assert!(ticket.is_reusable());
+        let ticket = ticket.renewed(9);
+        assert!((0..9).all(|slot| ticket.verdict(slot).is_none()));
+        assert!(!ticket.waiter(8).is_abandoned());
+    }
 
     #[derive(Default)]
     struct WakeCount(AtomicUsize);

@@ -88,6 +88,12 @@ pub struct PartitionOrder<'a> {
 }
 
 impl PartitionOrder<'_> {
+    /// Whether [`Self::check_gap`] can fail at all, which saves looking up the producer's state.
+    #[inline]
+    pub(super) fn may_refuse_gaps(self, leader_epoch: LeaderEpoch, is_replicated: bool) -> bool {
+        had_other_leader(leader_epoch, is_replicated) || !self.refused.lock().is_empty()
+    }
+
     /// Decides whether a batch that [skips sequences](skips_sequences) may be passed to the log. Fails if the
     /// batch may be overtaking an earlier batch that was refused, and that the producer will retry.
     pub(super) fn check_gap(
@@ -98,10 +104,9 @@ impl PartitionOrder<'_> {
     ) -> Result<(), ErrorCode> {
         let sequence = batch.base_sequence;
         let mut entries = self.refused.lock();
-        let had_other_leader = is_replicated && leader_epoch > FIRST_EPOCH;
         let refused = match entries.get_mut(&self.key(batch)) {
             Some(refused) if refused.leader_epoch == leader_epoch => refused,
-            None if !had_other_leader => return Ok(()),
+            None if !had_other_leader(leader_epoch, is_replicated) => return Ok(()),
             _ => return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER),
         };
 
@@ -175,6 +180,11 @@ impl PartitionOrder<'_> {
         (self.target, batch.producer_id.raw(), batch.producer_epoch.raw()).hash(&mut hasher);
         hasher.finish()
     }
+}
+
+#[inline]
+fn had_other_leader(leader_epoch: LeaderEpoch, is_replicated: bool) -> bool {
+    is_replicated && leader_epoch > FIRST_EPOCH
 }
 
 /// Whether the batch leaves a gap after the last sequence that the log knows of its producer.

@@ -51,14 +51,11 @@ pub(super) struct DelayedProduces([VecDeque<(Offset, AckWaiter)>; AckCondition::
 
 impl DelayedProduces {
     /// Adds a produce that waits until the records before `end` reach `goal`.
-    #[inline]
+    #[inline(always)]
     pub fn add(&mut self, goal: AckCondition, end: Offset, waiter: AckWaiter) {
         let queue = &mut self.0[goal as usize];
         if queue.len() == queue.capacity() {
-            // Drop abandoned waiters: a transaction coordinator retries a marker until the marker is
-            // replicated, and abandons its earlier attempts.
-            queue.retain(|(_, waiter)| !waiter.is_abandoned());
-            queue.reserve(queue.len());
+            Self::make_room(queue);
         }
 
         if queue.back().is_none_or(|(last, _)| *last <= end) {
@@ -66,6 +63,14 @@ impl DelayedProduces {
         } else {
             queue.insert(queue.partition_point(|(other, _)| *other <= end), (end, waiter));
         }
+    }
+
+    /// Drops abandoned waiters: a transaction coordinator retries a marker until the marker is replicated,
+    /// and abandons its earlier attempts.
+    #[cold]
+    fn make_room(queue: &mut VecDeque<(Offset, AckWaiter)>) {
+        queue.retain(|(_, waiter)| !waiter.is_abandoned());
+        queue.reserve(queue.len());
     }
 
     /// Whether a produce waits for `goal`, and its records end at or before `reached`.
@@ -83,9 +88,7 @@ impl DelayedProduces {
         verdict: ProduceAck,
         decided: &mut DecidedWaiters,
     ) {
-        while self.has_due(goal, reached)
-            && let Some((_, mut waiter)) = self.0[goal as usize].pop_front()
-        {
+        while let Some((_, mut waiter)) = self.0[goal as usize].pop_front_if(|(end, _)| *end <= reached) {
             waiter.decide(verdict);
             decided.push(waiter);
         }

@@ -290,7 +290,7 @@ impl LocalReplica {
 
     /// Starts a flush for the waiting produces, even if the topic's config would postpone it. If the log has
     /// failed, so that no flush will come, fails those produces.
-    #[inline]
+    #[inline(always)]
     pub(super) fn flush_for_waiter(&self) {
         self.log.flush_for_waiter();
         if self.log.has_failed() {

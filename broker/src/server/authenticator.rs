@@ -177,6 +177,7 @@ impl<'a> ConnectionAuthenticator<'a> {
 
     /// Whether a request can go straight to its handler, without the slower [`inspect`](Self::inspect): the
     /// client is admitted, its SASL session hasn't expired, and `key` isn't a SASL request.
+    #[inline]
     pub fn is_open_for(&self, key: ApiKey) -> bool {
         self.is_accepted && !is_sasl(key) && self.login.permits(Instant::now).is_ok()
     }

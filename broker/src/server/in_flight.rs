@@ -5,6 +5,7 @@
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::task::{Poll, Waker};
+use std::time::Instant;
 
 use parking_lot::Mutex;
 
@@ -25,6 +26,8 @@ struct Occupancy<T> {
     /// Wakes the connection's reader, if the reader is waiting for room for another request.
     reader: Option<Waker>,
     is_closed: bool,
+    /// When the latest request ended, or else when the connection began.
+    released_at: Instant,
 }
 
 /// Counts one request and its size against the connection's limits on requests in flight, until it is passed
@@ -42,6 +45,7 @@ impl<T> InFlightRequests<T> {
             kib: 0,
             reader: None,
             is_closed: false,
+            released_at: Instant::now(),
         }))
     }
 
@@ -52,13 +56,13 @@ impl<T> InFlightRequests<T> {
     pub(super) fn reserve(
         &self,
         bytes: usize,
-        bytes_max: usize,
+        bytes_max: impl Fn() -> usize,
         requests_max: usize,
     ) -> impl Future<Output = InFlightSlot> {
         let kib = bytes >> 10;
         poll_fn(move |task| {
             let mut state = self.0.lock();
-            let fits = kib == 0 || state.kib <= kib.max(bytes_max >> 10);
+            let fits = kib == 0 || state.kib <= kib.max(bytes_max() >> 10);
             if state.requests >= requests_max || !fits {
                 state.reader = Some(task.waker().clone());
                 return Poll::Pending;
@@ -75,35 +79,37 @@ impl<T> InFlightRequests<T> {
         self.0.lock().queue.push_back((request, slot));
     }
 
-    /// Waits for the oldest queued request, and takes it. Returns `None` once the queue is closed and empty.
-    pub(super) fn next(&self) -> impl Future<Output = Option<(T, InFlightSlot)>> + Unpin {
-        poll_fn(|_| {
-            let mut state = self.0.lock();
-            match state.queue.pop_front() {
-                None if !state.is_closed => {
-                    // The queue is empty, so shrink it. An idle connection shouldn't keep the capacity that a
-                    // burst of requests needed.
-                    state.queue.shrink_to(REQUESTS_MAX);
-                    Poll::Pending
-                }
-                next => Poll::Ready(next),
-            }
-        })
+    /// Takes the oldest queued request. Returns `None` once the queue is closed and empty.
+    #[inline(always)]
+    pub(super) fn poll_next(&self) -> Poll<Option<(T, InFlightSlot)>> {
+        let mut state = self.0.lock();
+        if !state.queue.is_empty() || state.is_closed {
+            return Poll::Ready(state.queue.pop_front());
+        }
+
+        // An idle connection shouldn't keep the capacity that a burst of requests needed.
+        if state.queue.capacity() > REQUESTS_MAX {
+            state.queue.shrink_to(REQUESTS_MAX);
+        }
+        Poll::Pending
     }
 
     #[inline]
-    pub(super) fn release(&self, slot: InFlightSlot) {
+    pub(super) fn release(&self, slot: InFlightSlot, now: Instant) {
         let mut state = self.0.lock();
         state.requests -= 1;
         state.kib -= slot.kib;
+        state.released_at = now;
 
         if let Some(reader) = state.reader.take() {
             reader.wake();
         }
     }
 
-    pub(super) fn is_idle(&self) -> bool {
-        self.0.lock().requests == 0
+    /// Since when no request has been in flight; `None` while one is.
+    pub(super) fn idle_since(&self) -> Option<Instant> {
+        let state = self.0.lock();
+        (state.requests == 0).then_some(state.released_at)
     }
 
     pub(super) fn close(&self) {
@@ -120,29 +126,29 @@ mod tests {
     #[test]
     fn requests_are_bounded_by_bytes_and_by_count() {
         let window = InFlightRequests::<()>::new();
-        let reserve = |kib: usize| window.reserve(kib << 10, 8 << 10, REQUESTS_MAX).now_or_never();
+        let reserve = |kib: usize| window.reserve(kib << 10, || 8 << 10, REQUESTS_MAX).now_or_never();
         let fetch = reserve(0).expect("empty");
         let large = reserve(20).expect("beside a small one");
         assert!(reserve(1).is_none());
-        window.release(large);
+        window.release(large, Instant::now());
         let first = reserve(5).expect("fits");
         let second = reserve(20).expect("one beyond the bound");
         assert!(reserve(4).is_none() && reserve(20).is_none());
-        [first, second, fetch].into_iter().for_each(|slot| window.release(slot));
-        assert!(window.is_idle());
+        [first, second, fetch].into_iter().for_each(|slot| window.release(slot, Instant::now()));
+        assert!(window.idle_since().is_some());
         assert_eq!(std::iter::from_fn(|| reserve(0)).count(), REQUESTS_MAX);
     }
 
     #[test]
     fn produce_requests_fill_the_window_further_and_others_wait_for_them() {
         let window = InFlightRequests::<()>::new();
-        let reserve = |requests_max| window.reserve(100, 8 << 10, requests_max).now_or_never();
+        let reserve = |requests_max| window.reserve(100, || 8 << 10, requests_max).now_or_never();
         let mut produces: Vec<_> = std::iter::from_fn(|| reserve(PRODUCE_REQUESTS_MAX)).collect();
         assert_eq!(produces.len(), PRODUCE_REQUESTS_MAX);
 
         while produces.len() >= REQUESTS_MAX {
             assert!(reserve(REQUESTS_MAX).is_none());
-            window.release(produces.pop().expect("in flight"));
+            window.release(produces.pop().expect("in flight"), Instant::now());
         }
         assert!(reserve(REQUESTS_MAX).is_some());
     }

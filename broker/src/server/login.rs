@@ -175,6 +175,7 @@ impl SaslStateMachine {
     ///
     /// A client that has not begun a login passes this check. The caller decides which identity such a client
     /// has.
+    #[inline]
     pub fn permits(&self, now: impl FnOnce() -> Instant) -> Result<(), AuthenticationFailure> {
         match (&self.grant, self.mechanism) {
             (None, Some(_)) => Err(out_of_order()),

@@ -7,6 +7,7 @@ use std::future::poll_fn;
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -124,7 +125,10 @@ impl ConnectionReader<'_, '_> {
         let limit = self.context.table.configs().socket_request_max_bytes;
         let mut received = FrameReader::new(Budget::of_process(), idle).with_quick_acks();
         let mut is_new = true;
+        let idle = idle.min(IDLE_MAX);
         let mut timer = LazyTimer::default();
+        // The connection can't be idle for too long before this time, so requests needn't move it.
+        let mut check_at = Instant::now() + idle;
 
         loop {
             if is_new && received.bytes().len() >= PREFIX_LEN {
@@ -152,14 +156,24 @@ impl ConnectionReader<'_, '_> {
                 return Ok(());
             }
 
-            let deadline = tokio::time::Instant::now() + idle.min(IDLE_MAX);
-            tokio::select! {
-                biased;
-                is_open = received.fill(stream) => if !is_open? { return Ok(()) },
-                // A connection that waits for a response isn't idle, and gets another period.
-                () = poll_fn(|task| timer.poll_until(deadline, task)) => if self.window.is_idle() {
-                    return Err(ConnectionEnd::Quiet("idle for too long".to_owned()));
-                },
+            if !received.bytes().is_empty() {
+                check_at = Instant::now() + idle;
+            }
+            let filled = poll_fn(|task| match received.poll_fill(stream, task) {
+                Poll::Ready(is_open) => Poll::Ready(Some(is_open)),
+                Poll::Pending => timer.poll_until(check_at.into(), task).map(|()| None),
+            });
+            match filled.await.transpose()? {
+                Some(true) => {}
+                Some(false) => return Ok(()),
+                None => {
+                    // A connection that waits for a response isn't idle.
+                    let now = Instant::now();
+                    check_at = self.window.idle_since().unwrap_or(now) + idle;
+                    if check_at <= now {
+                        return Err(ConnectionEnd::Quiet("idle for too long".to_owned()));
+                    }
+                }
             }
         }
     }
@@ -184,10 +198,10 @@ impl ConnectionReader<'_, '_> {
 
         let head = &received.bytes()[PREFIX_LEN..];
         let is_client = self.gate.is_accepted_client();
-        let is_produce = head.starts_with(&(ApiKey::Produce as i16).to_be_bytes());
+        let is_produce = head.first_chunk() == Some(&(ApiKey::Produce as i16).to_be_bytes());
 
         let BrokerContext { table, far_followers, .. } = self.context.as_ref();
-        let bytes_max = table.dirs().connection_bytes_max() + far_followers.connection_bytes();
+        let bytes_max = || table.dirs().connection_bytes_max() + far_followers.connection_bytes();
         let requests_max = if is_client && is_produce { PRODUCE_REQUESTS_MAX } else { REQUESTS_MAX };
         let slot = self.window.reserve(len, bytes_max, requests_max).await;
         self.gate.reserve(PREFIX_LEN + len).await;
@@ -244,17 +258,15 @@ impl ConnectionReader<'_, '_> {
         let key = request.header.key();
         let bytes = PREFIX_LEN + frame.len();
         drop(frame);
-        if bytes > SMALL_BYTES {
-            // Copy the client id out of the request's buffer. The header is kept until the response is sent,
-            // and would otherwise keep the whole large frame in memory.
-            request.header.client_id = request.header.client_id.as_ref().map(api::detached);
-        }
 
         let stats = Some((key, bytes, Instant::now()));
         let mut progress = if older::is_older(&request.header) {
+            // The converter keeps the header until the response is sent, and a client id in the request's
+            // buffer would keep the whole frame in memory.
+            request.header.client_id = request.header.client_id.as_ref().map(api::detached);
             Box::pin(api::begin_older(self.context, self.connection, request, &mut permit)).await
         } else {
-            api::begin(self.context, self.connection, request, RequestSource::Client, &mut permit).await
+            api::begin(self.context, self.connection, &request, RequestSource::Client, &mut permit).await
         };
         if bytes < HELD_BYTES {
             drop(permit);
@@ -297,7 +309,7 @@ impl ConnectionReader<'_, '_> {
     fn follow(&self, verdict: FrameDisposition, slot: InFlightSlot) -> bool {
         let stays_open = !matches!(verdict, FrameDisposition::Close(_));
         let (FrameDisposition::Reply(bytes) | FrameDisposition::Close(Some(bytes))) = verdict else {
-            self.window.release(slot);
+            self.window.release(slot, Instant::now());
             return stays_open;
         };
 
@@ -346,6 +358,7 @@ fn decode_older(frame: &Bytes, error: WireError) -> Result<Request, WireError> {
     if diagnosis::is_zookeeper(frame) { Err(error) } else { older::decode_request(frame.clone()) }
 }
 
+#[inline]
 fn served(request: Request) -> Result<Request, WireError> {
     let key = request.header.key();
     if api::is_served(key) { Ok(request) } else { Err(WireError::UnknownKey { key: key as i16 }) }
@@ -353,7 +366,9 @@ fn served(request: Request) -> Result<Request, WireError> {
 
 async fn write(sender: ResponseSender<'_>, window: &InFlightRequests<InFlight>) -> Result<(), ConnectionEnd> {
     let mut output = ResponseBuffer::new(sender);
-    while let Some((InFlight { progress, stats }, slot)) = output.wait_for(window.next()).await? {
+    while let Some((InFlight { progress, stats }, slot)) =
+        output.wait_for(poll_fn(|_| window.poll_next())).await?
+    {
         let outcome = match progress {
             HandlerResult::Complete(outcome) => outcome,
             HandlerResult::Pending(pending) => output.wait_for(pending).await?,
@@ -379,10 +394,11 @@ async fn write(sender: ResponseSender<'_>, window: &InFlightRequests<InFlight>) 
             output.flush().await?;
         }
 
+        let now = Instant::now();
         if let Some((key, bytes, at)) = stats {
-            request_metrics::record(key, bytes, sent, at.elapsed());
+            request_metrics::record(key, bytes, sent, now - at);
         }
-        window.release(slot);
+        window.release(slot, now);
     }
 
     Ok(output.flush().await?)

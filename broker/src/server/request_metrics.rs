@@ -44,6 +44,7 @@ fn key_metrics(key: ApiKey) -> Option<&'static KeyMetrics> {
 }
 
 /// Records a completed request. A fetch's latency is left out, because it is mostly the wait for records.
+#[inline]
 pub(super) fn record(key: ApiKey, bytes_in: usize, bytes_out: usize, took: Duration) {
     let Some(key_metrics) = key_metrics(key) else { return };
     key_metrics.requests.increment(1);

@@ -7,6 +7,7 @@ use std::task::Poll;
 use bytes::BytesMut;
 use futures::future::BoxFuture;
 use loggos_protocol::kafka::fetch_response::Part;
+use loggos_protocol::kafka::recycle_response;
 
 use super::send::ResponseSender;
 use crate::api::ConvertedResponse;
@@ -40,9 +41,11 @@ impl<'a> ResponseBuffer<'a> {
             return self.push_parts(vec![Part::Bytes(frame.freeze())]);
         }
 
+        let bytes = frame.len();
         self.frames.extend_from_slice(&frame);
-        self.bytes += frame.len();
-        frame.len()
+        self.bytes += bytes;
+        recycle_response(frame);
+        bytes
     }
 
     /// Adds a response that consists of encoded bytes and ranges of segment files, and returns its size.
@@ -87,6 +90,8 @@ impl<'a> ResponseBuffer<'a> {
                 return tokio::try_join!(biased; self.flush(), async { Ok(next.await) })
                     .map(|((), ready)| ready);
             }
+            // `next` was pending a moment ago, and its task is woken when that changes.
+            futures::pending!();
         }
 
         Ok(next.await)

@@ -109,6 +109,7 @@ impl ConnectedClients {
             return;
         }
 
+        std::hint::cold_path();
         let client_id = bounded(header.client_id.as_deref().unwrap_or_default());
         facts.name = ClientName { client_id, host: address.to_string() };
         facts.since = clock::now();

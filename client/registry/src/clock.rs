@@ -23,8 +23,17 @@ thread_local! {
 pub fn now() -> Timestamp {
     match reference() {
         Reference::Unchecked => local(),
-        reference => Timestamp::new(reference.timestamp(reading())),
+        _ => now_and_moment().0,
     }
+}
+
+/// [`now`] and [`moment`], for which each clock is read once.
+#[doc(hidden)]
+pub fn now_and_moment() -> (Timestamp, Moment) {
+    let virtual_ms = VIRTUAL_MS.get();
+    let moment = moment_at(virtual_ms);
+    let reading = Reading { wall: local_at(virtual_ms).raw(), monotonic: moment.since(Moment::new(0)) };
+    (Timestamp::new(reference_at(virtual_ms).timestamp(reading)), moment)
 }
 
 /// The wall-clock time, for expiry. `None` in a broker whose clock no majority confirms: nothing may be
@@ -35,7 +44,12 @@ pub fn confirmed() -> Option<Timestamp> {
 
 /// This machine's wall clock, even if it is wrong.
 pub fn local() -> Timestamp {
-    match VIRTUAL_MS.get() {
+    local_at(VIRTUAL_MS.get())
+}
+
+#[inline]
+fn local_at(virtual_ms: Option<i64>) -> Timestamp {
+    match virtual_ms {
         Some(ms) => Timestamp::new(ms + VIRTUAL_WALL.get().0),
         None => Timestamp::from_system(SystemTime::now()),
     }
@@ -48,7 +62,12 @@ pub fn reading() -> Reading {
 
 #[doc(hidden)]
 pub fn reference() -> Reference {
-    match VIRTUAL_MS.get() {
+    reference_at(VIRTUAL_MS.get())
+}
+
+#[inline]
+fn reference_at(virtual_ms: Option<i64>) -> Reference {
+    match virtual_ms {
         Some(_) => VIRTUAL_WALL.get().1,
         None => Reference::from_bits(REFERENCE.load(Ordering::Relaxed)),
     }
@@ -62,10 +81,16 @@ pub fn set_reference(reference: Reference) {
 
 /// The monotonic time, suspension included.
 pub fn moment() -> Moment {
-    VIRTUAL_MS.get().map_or_else(boot_time, Moment::new)
+    moment_at(VIRTUAL_MS.get())
+}
+
+#[inline]
+fn moment_at(virtual_ms: Option<i64>) -> Moment {
+    virtual_ms.map_or_else(boot_time, Moment::new)
 }
 
 /// `Instant` stands still during suspension, on Linux and on macOS, so a lock would seem held after waking.
+#[inline]
 fn boot_time() -> Moment {
     #[cfg(target_os = "linux")]
     let clock = rustix::time::ClockId::Boottime;

@@ -7,6 +7,7 @@ use std::cell::RefCell;
 use std::future::poll_fn;
 use std::io::{self, Read};
 use std::os::fd::AsFd;
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
@@ -77,6 +78,8 @@ pub struct FrameReader {
     bytes: BytesMut,
     /// Whether the memory of `bytes`, with the frames that were taken from it, is larger than `KEPT_BYTES`.
     is_grown: bool,
+    /// Whether the last read of a head got less than it had room for, so that another would find nothing.
+    is_drained: bool,
     /// The next frame without its prefix, if it is large. `bytes` is empty then.
     large: Option<PooledFrame>,
     /// How long a frame may pause while nobody waits for the budget.
@@ -92,6 +95,7 @@ impl FrameReader {
             budget,
             bytes: BytesMut::new(),
             is_grown: false,
+            is_drained: false,
             large: None,
             idle_timeout,
             acknowledges: false,
@@ -122,18 +126,25 @@ impl FrameReader {
     }
 
     /// Reads more of a head; false at the end of the stream. It is safe to cancel.
-    pub async fn fill(&mut self, stream: &Stream) -> io::Result<bool> {
+    pub fn fill(&mut self, stream: &Stream) -> impl Future<Output = io::Result<bool>> {
+        poll_fn(|task| self.poll_fill(stream, task))
+    }
+
+    /// As [`Self::fill`]. A poll that follows a wake-up reads without asking for the socket's readiness.
+    pub fn poll_fill(&mut self, stream: &Stream, task: &mut Context<'_>) -> Poll<io::Result<bool>> {
         loop {
-            match self.read_ahead(stream) {
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                read => return Ok(read? > 0),
+            if !std::mem::take(&mut self.is_drained) {
+                match self.read_ahead(stream) {
+                    Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                    read => return Poll::Ready(Ok(read? > 0)),
+                }
             }
 
             // Only a sender whose next bytes are missing can be waiting for an acknowledgement.
             if !self.bytes.is_empty() {
                 self.acknowledge(stream);
             }
-            poll_fn(|task| stream.poll_readable(task)).await?;
+            ready!(stream.poll_readable(task))?;
         }
     }
 
@@ -147,8 +158,9 @@ impl FrameReader {
         len: usize,
         lane: Option<Lane>,
     ) -> io::Result<(Bytes, Option<Permit>)> {
-        let mut permit = self.acquire(lane, len).await;
+        let mut permit = None;
         if lane.is_some() {
+            permit = self.acquire(lane, len).await;
             self.waited = Duration::ZERO;
         }
 
@@ -296,6 +308,7 @@ impl FrameReader {
         SCRATCH.with_borrow_mut(|scratch| {
             let count = try_read(stream, &mut scratch[..most])?;
             self.bytes.extend_from_slice(&scratch[..count]);
+            self.is_drained = count < most && !stream.is_tls();
             Ok(count)
         })
     }

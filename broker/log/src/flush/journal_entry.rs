@@ -97,7 +97,7 @@ impl UnjournalledBatch {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn push_append(&self, sink: &mut EntrySink<'_>, id: &LogId) -> Result<(), JournalError> {
         let mut both_heads = [0; HEAD + HEADER_LEN];
         both_heads[..HEAD].copy_from_slice(&head(APPEND, id, self.segment, self.position));

@@ -312,6 +312,7 @@ impl SyncPool {
         }
     }
 
+    #[inline]
     pub(super) fn has_capacity(&self) -> bool {
         self.backlog.load(Ordering::Acquire) <= BACKLOG_WINDOWS_MAX * self.throughput.window_bytes()
     }

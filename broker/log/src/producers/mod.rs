@@ -160,7 +160,9 @@ impl ProducerStateManager {
         } else if !header.is_control() {
             let state = self.states.entry(header.producer_id).or_default();
             state.appended(header, now);
-            self.unstable.extend(state.first_offset());
+            if let Some(first_offset) = state.first_offset() {
+                self.unstable.insert(first_offset);
+            }
         }
     }
 

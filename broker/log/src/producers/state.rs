@@ -193,14 +193,13 @@ impl ProducerState {
         debug_assert!(!header.is_control(), "a marker has no sequence");
         self.seen_in(header.producer_epoch, now);
 
-        if self.batches.len() == BATCHES_KEPT {
-            self.batches.pop_front();
-        }
         // Allocate exactly: many producers write only once, and no producer needs more than `BATCHES_KEPT`
         // entries.
-        let additional =
-            if self.batches.is_empty() { 1 } else { BATCHES_KEPT.saturating_sub(self.batches.len()) };
-        self.batches.reserve_exact(additional);
+        match self.batches.len() {
+            BATCHES_KEPT => _ = self.batches.pop_front(),
+            0 => self.batches.reserve_exact(1),
+            kept => self.batches.reserve_exact(BATCHES_KEPT.saturating_sub(kept)),
+        }
         self.batches.push_back(BatchMetadata {
             first: header.base_sequence,
             last: header.last_sequence(),

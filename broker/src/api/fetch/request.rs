@@ -131,7 +131,7 @@ pub(super) fn check_replica(context: &RequestContext, origin: FetchOrigin) -> Re
         format_args!("{code} for a fetch as replica {id}"),
         remedy,
     );
-    rejection_log::report(context.connection.peer, context.header.client_id.as_deref(), &reason);
+    rejection_log::report(context.connection.peer, context.client_id(), &reason);
     Err(code)
 }
 

@@ -72,6 +72,7 @@ pub(crate) fn send_away_if_cut_off(context: &RequestContext, response: &mut Meta
 /// The Java producer's connection is not closed. That producer keeps its requests to the silent broker in
 /// flight, and once it knows the new leaders, the batches that wait for those requests stall the healthy
 /// partitions too.
+#[inline]
 pub fn must_reconnect(context: &BrokerContext, connection: &ApiConnection, request: &Request) -> bool {
     if matches!(request.header.key(), ApiKey::Metadata | ApiKey::InitProducerId) {
         return connection.is_sent_away.swap(false, Ordering::Relaxed)

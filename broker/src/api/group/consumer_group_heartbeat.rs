@@ -131,7 +131,7 @@ fn check(request: &ConsumerGroupHeartbeatRequest, version: i16) -> Result<(), &'
 fn heartbeat(request: ConsumerGroupHeartbeatRequest, context: &RequestContext) -> ConsumerHeartbeat {
     let (client_id, client_host) = context.client_id_and_host();
     let authorized = (context.access.enforcement() == Enforcement::On).then(|| {
-        let access = context.access.clone();
+        let access = Arc::clone(&context.access);
         TopicFilter(Arc::new(move |topic| access.allows(Describe, Resource::topic(topic.as_str()))))
     });
     let member = match request.member_id.as_str() {

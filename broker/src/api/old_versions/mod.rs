@@ -26,7 +26,6 @@ use super::memory_lease::MemoryLease;
 use super::{
     ApiConnection, BrokerContext, ConvertedResponse, HandlerResult, RequestSource, ResponseAction, throttling,
 };
-use crate::delegation;
 use crate::log::LogSlice;
 use crate::rejection_log::{self, ClientRejection, RejectionKind};
 use crate::security::{ClientAccess, ConnectionThrottle, Enforcement};
@@ -97,7 +96,7 @@ pub async fn begin_older(
 struct Converter {
     broker: Arc<BrokerContext>,
     connection: Arc<ApiConnection>,
-    access: ClientAccess,
+    access: Arc<ClientAccess>,
     throttle: ConnectionThrottle,
 }
 
@@ -109,10 +108,7 @@ impl Converter {
         request: &Request,
     ) -> Result<Self, ConversionFailure> {
         let security = &broker.security;
-        let client_id = request.header.client_id.clone();
-        let (identity, address) =
-            delegation::sender(connection.identity(), connection.peer, client_id.as_deref());
-        let access = ClientAccess::new(security, identity, address, client_id);
+        let access = connection.access(security, request.header.client_id.as_ref());
         if access.lacks_login() {
             return Err(ConversionFailure::NoLogin);
         }
@@ -191,7 +187,7 @@ impl Converter {
         source: RequestSource,
         permit: &mut Option<Permit>,
     ) -> HandlerResult {
-        match super::begin(&self.broker, &self.connection, upgraded, source, permit).await {
+        match super::begin(&self.broker, &self.connection, &upgraded, source, permit).await {
             HandlerResult::Complete(outcome) => HandlerResult::Complete(downgraded(outcome, downgrade)),
             HandlerResult::Pending(pending) => {
                 HandlerResult::pending(pending.map(move |outcome| downgraded(outcome, downgrade)))
@@ -228,7 +224,8 @@ impl Converter {
         loop {
             let read = fetch.next_read(arrived.elapsed());
             let progress =
-                super::begin(&self.broker, &self.connection, read, RequestSource::Converter, &mut None).await;
+                super::begin(&self.broker, &self.connection, &read, RequestSource::Converter, &mut None)
+                    .await;
             let outcome = match progress {
                 HandlerResult::Complete(outcome) => outcome,
                 HandlerResult::Pending(pending) => pending.await,

@@ -12,6 +12,8 @@ use loggos_protocol::batch::Batch;
 use loggos_protocol::ids::Timestamp;
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::produce_in_place::Target;
+use loggos_registry::clock;
+use loggos_registry::lease::Moment;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::schema_validation::{self, SchemaValidator};
@@ -146,6 +148,8 @@ pub(super) struct ProduceChecks {
     /// In the order of the request, which may name a partition twice.
     pub batches: Vec<ProducePartition>,
     pub now: Timestamp,
+    /// The monotonic time that was read with `now`.
+    pub moment: Moment,
     /// How many more invalid records the response may list in its record errors.
     nameable: usize,
     pub quick: InlineValidationBudget,
@@ -155,11 +159,14 @@ pub(super) struct ProduceChecks {
 }
 
 impl ProduceChecks {
-    pub(super) fn new(body: Bytes, batches: Vec<ProducePartition>, now: Timestamp) -> Self {
+    #[inline]
+    pub(super) fn new(body: Bytes, batches: Vec<ProducePartition>) -> Self {
+        let (now, moment) = clock::now_and_moment();
         Self {
             body,
             batches,
             now,
+            moment,
             nameable: NAMED_MAX,
             quick: InlineValidationBudget::default(),
             growth_bytes: 0,

@@ -111,11 +111,12 @@ async fn check_and_append(
         context.table.producer_pauses.wait(partition).await;
     }
 
-    checks.now = clock::now();
+    (checks.now, checks.moment) = clock::now_and_moment();
     append_all(&context, &terms, checks)
 }
 
 /// A partition of the request whose producers are paused while its replica switches to another log directory.
+#[inline(always)]
 fn paused_partition(context: &RequestContext, batches: &[ProducePartition]) -> Option<ReplicaKey> {
     if !context.table.dirs().are_several() {
         return None;
@@ -131,6 +132,7 @@ fn is_for(target: &Target, log: &LogId) -> bool {
     is_topic && target.partition == log.partition
 }
 
+#[inline(always)]
 fn is_delayed_by(dir: &OnlineDirectory, checks: &ProduceChecks) -> bool {
     if dir.has_capacity() {
         return false;
@@ -167,6 +169,7 @@ async fn wait_for_disks(context: &RequestContext, checks: &mut ProduceChecks) {
 
 /// Parses and authorizes the request. Each batch gets its local replica, if the client may write to the
 /// topic.
+#[inline(always)]
 fn read(
     context: &RequestContext,
     request: &Request,
@@ -198,7 +201,7 @@ fn read(
     let mut followers = Vec::new();
     let batches = reader.read(of_topic, |(topic, local_replicas, denial), partition, records| {
         let target = Target { topic: topic.clone(), partition };
-        let candidate = match (denial, local_replicas.as_ref().and_then(|local| local.get(&partition))) {
+        let candidate = match (denial, local_replicas.as_ref().and_then(|local| local.get(partition))) {
             (Some(code), _) => Err(UnservedReason::Denied(*code)),
             (None, None) => Err(UnservedReason::Absent(absence_code(context, &target))),
             (None, Some(partition)) => {
@@ -220,7 +223,7 @@ fn read(
     // If `acks` is invalid, `transaction` holds the error, which fails every batch. Use `Acks::All` then,
     // only so that the client gets a response with those errors.
     let terms = ProduceParams { acks: acks.unwrap_or(Acks::All), timeout, transaction };
-    let checks = ProduceChecks::new(request.body.clone(), batches, clock::now());
+    let checks = ProduceChecks::new(request.body.clone(), batches);
     Ok(AdmittedProduce { terms, checks, followers })
 }
 
@@ -246,13 +249,13 @@ fn deny(check: &mut RequestAuthorizer<'_>, topic: Topic<&str>) -> Option<ErrorCo
 }
 
 fn append_all(context: &RequestContext, terms: &ProduceParams, checks: ProduceChecks) -> HandlerResult {
-    let ProduceChecks { body, batches, now, .. } = checks;
+    let ProduceChecks { body, batches, now, moment, .. } = checks;
     let mut appender = ProduceAppender {
         context,
         terms,
-        params: AppendParams::new(terms.acks, now),
+        params: AppendParams { acks: terms.acks, now, moment },
         body: &body,
-        response: ProduceResponse::new(batches.len()),
+        response: ProduceResponse::new(context, batches.len()),
     };
 
     // Run the appends as one piece of blocking work in two cases. With very many partitions, the appends may

@@ -1,6 +1,8 @@
 //! The part of Produce after the appends: waits for the flushes that `acks` requires, and builds the
 //! response.
 
+use std::future::poll_fn;
+
 use loggos_protocol::ids::{BrokerId, LeaderEpoch, Offset};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::produce::FAILED_AFTER_APPEND;
@@ -30,10 +32,11 @@ pub(super) struct ProduceResponse {
 }
 
 impl ProduceResponse {
-    pub(super) fn new(batches: usize) -> Self {
+    #[inline]
+    pub(super) fn new(context: &RequestContext, batches: usize) -> Self {
         Self {
             results: SmallVec::with_capacity(batches),
-            ticket: AckTicket::new(batches),
+            ticket: context.connection.take_ticket(batches),
             transactional: Vec::new(),
         }
     }
@@ -77,8 +80,10 @@ impl ProduceResponse {
                 };
             }
 
-            context.connection.until(deadline, &mut self.ticket).await;
-            self.encode(&context)
+            poll_fn(|task| context.connection.poll_ticket(&mut self.ticket, deadline, task)).await;
+            let response = self.encode(&context);
+            context.connection.return_ticket(self.ticket);
+            response
         })
     }
 

@@ -56,7 +56,7 @@ pub struct AppendParams {
     pub now: Timestamp,
     /// The time at which the lease is checked before the append. An acknowledgement that needs the lease
     /// checks it again.
-    moment: Moment,
+    pub moment: Moment,
 }
 
 impl AppendParams {
@@ -152,19 +152,21 @@ impl Appender {
         self.append_in_epoch(Some(order), batch, params, LeaderEpoch::NONE, waiter)
     }
 
-    #[inline]
+    #[inline(always)]
     fn check_order(
         &self,
         order: PartitionOrder<'_>,
         batch: &BatchHeader,
         epoch: LeaderEpoch,
+        is_replicated: bool,
     ) -> Result<(), ErrorCode> {
-        if !batch.has_producer() || !skips_sequences(&self.log.producers(), batch) {
-            return Ok(());
+        if batch.has_producer()
+            && order.may_refuse_gaps(epoch, is_replicated)
+            && skips_sequences(&self.log.producers(), batch)
+        {
+            return order.check_gap(batch, epoch, is_replicated);
         }
-
-        let is_replicated = self.replica.replication().role().replicas.len() > 1;
-        order.check_gap(batch, epoch, is_replicated)
+        Ok(())
     }
 
     #[inline]
@@ -224,7 +226,7 @@ impl Appender {
             let refusal = if is_fenced { AppendError::Fenced } else { AppendError::Other };
             // The `turn` lock excludes truncations, so no sequence gap can open between this check and the
             // append.
-            self.check_order(order, &header, epoch).map_err(refusal)?;
+            self.check_order(order, &header, epoch, has_followers).map_err(refusal)?;
         }
 
         // A mirrored batch keeps the log append time of its source.

@@ -177,7 +177,9 @@ impl Appender {
 
         let order = request.order.of(&request.target);
         AppendAttempt::Done(if skips {
-            self.check_order(order, header, epoch).and(Err(ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER))
+            let is_replicated = self.replica.replication().role().replicas.len() > 1;
+            self.check_order(order, header, epoch, is_replicated)
+                .and(Err(ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER))
         } else {
             let params = AppendParams { acks: request.acks, now: clock::now(), moment: now };
             self.append_in_epoch(Some(order), request.batch.clone(), &params, epoch, waiter)

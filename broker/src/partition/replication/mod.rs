@@ -150,6 +150,8 @@ enum LogConfirmation {
 pub struct ReplicationState {
     me: BrokerId,
     role: ReplicaRole,
+    /// The ISR of `role` without this replica, in a form that each flush can walk cheaply.
+    other_isr: Vec<BrokerId>,
     /// The ISR change that was proposed to the registry, until a later partition state is seen.
     pending: Option<IsrChange>,
     own_flushed: Offset,
@@ -209,6 +211,7 @@ impl ReplicationState {
         Self {
             me,
             role,
+            other_isr: Vec::new(),
             pending: None,
             own_flushed: flushed,
             own_end: end,
@@ -334,7 +337,7 @@ impl ReplicationState {
 
     /// The other in-sync replicas.
     pub fn in_sync_followers(&self) -> impl Iterator<Item = BrokerId> {
-        self.role.isr.iter().copied().filter(|broker| *broker != self.me)
+        self.other_isr.iter().copied()
     }
 
     /// The other replicas that a clean election could choose: the ISR, the ELR, and the replicas that a
@@ -377,6 +380,7 @@ impl ReplicationState {
         // Forget the pending ISR change only on a newer partition state. A state of the same version may have
         // been read before the change was written, and says nothing about the outcome.
         self.pending.take_if(|pending| role.version > pending.version);
+        self.other_isr = role.isr.iter().copied().filter(|broker| *broker != self.me).collect();
         self.role = role;
         self.has_led |= self.leads();
         self.advance_high_watermark();
@@ -411,7 +415,7 @@ impl ReplicationState {
     }
 
     /// Records that the local log now ends at `end`.
-    #[inline]
+    #[inline(always)]
     pub fn appended(&mut self, end: Offset, now: Moment) {
         if !self.followers.is_empty() {
             // A follower that had the whole log was caught up until this append. Start its lag time now,
@@ -577,11 +581,12 @@ impl ReplicationState {
     fn advance_high_watermark(&mut self) {
         let before = self.high_watermark.max(Offset::ZERO);
         if self.leads() {
-            let joining = self.pending.iter().flat_map(|pending| &pending.isr);
-            let others = self.role.isr.iter().chain(joining).filter(|broker| **broker != self.me);
-            let least = others
-                .map(|broker| self.followers.get(broker).map_or(Offset::ZERO, |known| known.flushed))
-                .fold(self.exposable(), Offset::min);
+            let flushed = |broker| self.followers.get(&broker).map_or(Offset::ZERO, |known| known.flushed);
+            let mut least = self.in_sync_followers().map(flushed).fold(self.exposable(), Offset::min);
+            if let Some(pending) = &self.pending {
+                let proposed = pending.isr.iter().copied().filter(|broker| *broker != self.me);
+                least = proposed.map(flushed).fold(least, Offset::min);
+            }
 
             let committed = if !self.role.elr.is_empty() {
                 // While there are eligible leader replicas (KIP-966), stop at the high watermark that the

@@ -5,6 +5,7 @@
 mod layout;
 mod moves;
 mod offline;
+mod topic_replicas;
 mod views;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -35,12 +36,13 @@ use crate::log_dirs::{LogDirs, OnlineDirectory, severity};
 use crate::metadata::ClusterView;
 use layout::ReplicaLayout;
 pub use moves::LogDirMove;
+use topic_replicas::TopicReplicas;
 
 /// A record timestamp further in the future than this counts as a producer's mistake.
 const CLOCK_SKEW_MS: i64 = 60 * 60 * 1000;
 
 /// This broker's replicas of one topic. A change copies the map if a request is still reading it.
-pub(crate) type TopicReplicas = Arc<BTreeMap<PartitionId, Arc<Partition>>>;
+type SharedReplicas = Arc<TopicReplicas<Arc<Partition>>>;
 
 /// The replica manager's state for one log directory. Each directory has its own, so that a hung disk delays
 /// only its own replicas' changes.
@@ -78,7 +80,7 @@ pub struct ReplicaManager {
     layout: Mutex<ReplicaLayout>,
     pub(crate) producer_pauses: ProducerPauses,
     pub(crate) move_requests: watch::Sender<()>,
-    topics: RwLock<HashMap<TopicId, TopicReplicas, ahash::RandomState>>,
+    topics: RwLock<HashMap<TopicId, SharedReplicas, ahash::RandomState>>,
     /// Keyed by plain text, so that a request can look up a name where it lies.
     names: RwLock<HashMap<Box<str>, (TopicName, TopicId), ahash::RandomState>>,
     configs: RwLock<Arc<BrokerConfig>>,
@@ -136,21 +138,28 @@ impl ReplicaManager {
 
     /// This broker's replica of a partition, by topic id.
     pub fn get_by_id(&self, topic: TopicId, partition: PartitionId) -> Option<Arc<Partition>> {
-        self.topics.read().get(&topic)?.get(&partition).cloned()
+        self.topics.read().get(&topic)?.get(partition).cloned()
     }
 
-    pub(crate) fn replicas_of(&self, topic: TopicId) -> Option<TopicReplicas> {
+    #[inline]
+    pub(crate) fn replicas_of(&self, topic: TopicId) -> Option<SharedReplicas> {
         self.topics.read().get(&topic).cloned()
     }
 
     /// The shared name and the id of a topic with replicas on this broker.
+    #[inline(always)]
     pub(crate) fn find_topic(&self, name: &str) -> Option<(TopicName, TopicId)> {
         self.names.read().get(name).cloned()
     }
 
     /// All partitions of which this broker has a replica.
     pub fn all(&self) -> Vec<Arc<Partition>> {
-        self.topics.read().values().flat_map(|replicas| replicas.values()).cloned().collect()
+        let topics = self.topics.read();
+        topics
+            .values()
+            .flat_map(|replicas| replicas.iter())
+            .map(|(_, partition)| Arc::clone(partition))
+            .collect()
     }
 
     pub fn all_in(&self, dir: &OnlineDirectory) -> Vec<Arc<Partition>> {

@@ -427,7 +427,7 @@ impl ReplicaManager {
     pub(super) fn take(&self, id: &LogId) -> Option<Arc<Partition>> {
         let mut topics = self.topics.write();
         let partitions = Arc::make_mut(topics.get_mut(&id.topic_id)?);
-        let taken = partitions.remove(&id.partition);
+        let taken = partitions.remove(id.partition);
         if partitions.is_empty() {
             topics.remove(&id.topic_id);
             if self.find_topic(id.topic.as_str()).is_some_and(|(_, named)| named == id.topic_id) {

@@ -63,7 +63,7 @@ impl SegmentFile {
     /// Copies an append, given as consecutive `parts`, into the write buffer of the open `file`. A full
     /// buffer is first written to the file. Returns false if no buffer can take the append, so that the
     /// caller has to write it directly.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn buffer(self: &Arc<Self>, file: &WriteBehind, parts: &[&[u8]]) -> io::Result<bool> {
         let WriteBuffers { pool, holders } = &self.files.buffers;
         let mut is_buffered = file.try_buffer(parts, self.len(), pool);

@@ -18,7 +18,7 @@ const COPY_BYTES: u64 = 1 << 20;
 impl SegmentFile {
     /// Opens the file for writing. A file that is shared with Kafka (a second hard link, or another owner) is
     /// first replaced by a copy of its first `len` bytes.
-    #[inline]
+    #[inline(always)]
     pub(super) fn open_unshared(self: &Arc<Self>, len: u64) -> io::Result<Arc<WriteBehind>> {
         let file = self.open()?;
         if self.is_shared() { self.files.blocking(|| self.unshare(&file, len)) } else { Ok(file) }
