@@ -44,11 +44,21 @@ pub struct LogDirOptions {
     /// The most bytes that may be in flight to this directory's disk, which is the directory's share of the
     /// broker's limit. A lower value also shortens the queues for journal writes and for segment syncs.
     pub window_bytes_max: usize,
+    /// The most memory for write buffers. A busy segment takes up to 64 KiB of it, and segments that get none
+    /// write each batch at once.
+    pub write_buffer_bytes: usize,
     /// If the directory has at least this many logs, the logs that have no journal entries to replay are not
     /// recovered at startup, but later by [`LogDir::recover`](crate::LogDir::recover).
     pub defer_from: usize,
     /// Runs everything on the caller's thread, without background threads. For simulations.
     pub inline: bool,
+}
+
+impl LogDirOptions {
+    /// The `write_buffer_bytes` of each of a broker's `directories`. They share 4 MiB, but each gets 1.5.
+    pub fn write_buffer_share(directories: usize) -> usize {
+        ((4 << 20) / directories.max(1)).max(1536 << 10)
+    }
 }
 
 impl Default for LogDirOptions {
@@ -62,6 +72,7 @@ impl Default for LogDirOptions {
             checkpoint_interval: Duration::from_secs(60),
             open_files: 1024,
             window_bytes_max: usize::MAX,
+            write_buffer_bytes: Self::write_buffer_share(1),
             defer_from: usize::MAX,
             inline: false,
         }

@@ -61,6 +61,7 @@ pub(super) fn log_options(
         checkpoint_interval: configs.loggos_checkpoint_interval,
         open_files: descriptors.segments(0),
         window_bytes_max: write_windows::bytes_max(dirs),
+        write_buffer_bytes: LogDirOptions::write_buffer_share(dirs),
         defer_from: deferred_logs::DEFER_FROM,
         inline: false,
     }

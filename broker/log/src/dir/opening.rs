@@ -97,7 +97,7 @@ impl LogDir {
         };
         let fence = fence.unwrap_or_default();
 
-        let files = OpenFiles::new(Arc::clone(&disk), path, options.open_files);
+        let files = OpenFiles::new(Arc::clone(&disk), path, options.open_files, options.write_buffer_bytes);
         let is_checkpoint_intact = matches!(checkpoint, CheckpointStatus::Intact(_));
         let mut recovery =
             LogDirRecovery::begin(Arc::clone(&files), path, checkpoint, fence, clock(), options)?;

@@ -107,7 +107,7 @@ pub fn read(
     };
     let was_suspect = disk.exists(&log_dir.join(SUSPECT_FILE)).map_err(failed)?;
     let mut reader = InventoryReader {
-        files: OpenFiles::new(Arc::clone(disk), log_dir, OPEN_FILES_MAX),
+        files: OpenFiles::new(Arc::clone(disk), log_dir, OPEN_FILES_MAX, 0),
         log_dir,
         logs: BTreeMap::new(),
         unidentified: Vec::new(),

@@ -317,7 +317,7 @@ mod tests {
     #[test]
     fn a_replica_file_that_fails_to_open_is_not_taken_for_a_missing_one() {
         let dir = tempfile::tempdir().unwrap();
-        let files = OpenFiles::new(Arc::new(FsDisk), dir.path(), 8);
+        let files = OpenFiles::new(Arc::new(FsDisk), dir.path(), 8, 1 << 20);
         assert!(matches!(list(&files, dir.path(), |_| true), Ok(None)));
 
         // A symbolic link to itself can't be opened.

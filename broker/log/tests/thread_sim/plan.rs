@@ -85,6 +85,7 @@ impl Plan {
                 checkpoint_interval: Duration::from_millis(pick(rng, &[10, 500, 60_000])),
                 open_files: pick(rng, &[2, 8, 1024]),
                 window_bytes_max: usize::MAX,
+                write_buffer_bytes: LogDirOptions::write_buffer_share(1),
                 defer_from: pick(rng, &[0, usize::MAX]),
                 inline: false,
             },

@@ -16,10 +16,6 @@ use loggos_sync::Mutex;
 use super::{OpenFiles, SegmentFile};
 use crate::LogError;
 
-/// The most memory for the write buffers of a log directory. A busy segment takes up to 64 KiB of it, and
-/// segments that get none write each batch at once.
-const POOL_BYTES: usize = 4 << 20;
-
 /// The write buffers of a log directory.
 pub(super) struct WriteBuffers {
     pool: Arc<ChunkPool>,
@@ -27,9 +23,9 @@ pub(super) struct WriteBuffers {
     holders: Mutex<Vec<Weak<SegmentFile>>>,
 }
 
-impl Default for WriteBuffers {
-    fn default() -> Self {
-        Self { pool: ChunkPool::new(POOL_BYTES), holders: Mutex::default() }
+impl WriteBuffers {
+    pub(super) fn new(bytes_max: usize) -> Self {
+        Self { pool: ChunkPool::new(bytes_max), holders: Mutex::default() }
     }
 }
 

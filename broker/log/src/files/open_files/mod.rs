@@ -80,8 +80,8 @@ pub(crate) struct SegmentFile {
 }
 
 impl OpenFiles {
-    /// Keeps at most `limit` files open, except for those in use.
-    pub(crate) fn new(disk: Arc<dyn Disk>, dir: &Path, limit: usize) -> Arc<Self> {
+    /// Keeps at most `limit` files open, except for those in use, and `buffer_bytes` in write buffers.
+    pub(crate) fn new(disk: Arc<dyn Disk>, dir: &Path, limit: usize, buffer_bytes: usize) -> Arc<Self> {
         Arc::new(Self {
             device: disk.device(dir),
             file_system: disk.file_system(dir).map(FileSystemSync::new),
@@ -91,7 +91,7 @@ impl OpenFiles {
             closing: AtomicUsize::new(0),
             run_blocking: OnceLock::new(),
             isolation: DiskBulkhead::default(),
-            buffers: WriteBuffers::default(),
+            buffers: WriteBuffers::new(buffer_bytes),
         })
     }
 
@@ -333,7 +333,7 @@ mod tests {
     }
 
     fn files(dir: &Path, limit: usize, count: usize) -> Vec<Arc<SegmentFile>> {
-        let open = OpenFiles::new(Arc::new(FsDisk), &dir.join("no file system"), limit);
+        let open = OpenFiles::new(Arc::new(FsDisk), &dir.join("no file system"), limit, 1 << 20);
         let one = |number| SegmentFile::new(Arc::clone(&open), dir.join(format!("{number}.log")), 0);
         (0..count).map(one).collect()
     }
