@@ -49,12 +49,12 @@ impl Ensemble {
     ) -> Result<Option<Self>, Failure> {
         // The first address is that of --http, or that of a local command's own server.
         let is_first_chosen = http.is_some() || !bootstrap.names_cluster(access);
-        let addresses = http.map_or_else(|| default_addresses(cluster, access), |given| vec![given]);
+        let addresses = http.clone().map_or_else(|| default_addresses(cluster, access), |given| vec![given]);
 
         let mut problems = Vec::new();
         for (index, address) in addresses.iter().enumerate() {
             let probe = async {
-                let endpoint = Endpoint::new(Some(address), bootstrap.http_access(Some(address))?).await;
+                let endpoint = Endpoint::new(Some(address), bootstrap.http_access(http.as_deref())?).await;
                 let ensemble = Self(endpoint.with_data_dir(bootstrap.credentials()).await);
                 ensemble.check_port(address, cluster, broker, is_first_chosen && index == 0).await?;
                 Ok::<_, Failure>(ensemble)
