@@ -167,16 +167,20 @@ pub fn decode<R: Record + Default>(node: Option<&Znode>) -> Result<(R, Option<i3
 }
 
 /// Changes a record that any broker may write. `change` returns whether it has changed anything, and is
-/// called again if another broker's write comes between.
+/// called again if another write comes between. Tools delete dozens of topics at once, each in its own
+/// request, so the writers that collide pause for a random, growing time.
 pub(crate) async fn update<R: Record + Default>(
     registry: &Registry,
     path: &str,
     change: impl Fn(&mut R) -> bool,
 ) -> Result<(), RegistryError> {
-    const ATTEMPTS: usize = 10;
+    const TIMEOUT: Duration = Duration::from_secs(5);
+    const PAUSE_STEP_MS: u64 = 20;
 
     let session = registry.session();
-    for _ in 0..ATTEMPTS {
+    let deadline = tokio::time::Instant::now() + TIMEOUT;
+    let mut pause_max_ms: u64 = 0;
+    while tokio::time::Instant::now() < deadline {
         let (mut record, version) = decode::<R>(session.get_latest(path).await?.as_ref())?;
         if !change(&mut record) {
             return Ok(());
@@ -187,9 +191,13 @@ pub(crate) async fn update<R: Record + Default>(
         let data = record.to_bytes();
         let op = if version.is_some() { Op::Set { path, data, version } } else { Op::create(path, data) };
         match session.multi(&[op]).await {
-            Err(RegistryError::Refused { .. }) => {}
+            Err(error) if matches!(error.root(), RegistryError::Conflict | RegistryError::Exists) => {}
             written => return written.map(drop),
         }
+
+        pause_max_ms += PAUSE_STEP_MS;
+        let pause = Duration::from_millis(rand::random_range(0..pause_max_ms));
+        tokio::time::sleep(pause).await;
     }
     Err(RegistryError::Conflict)
 }
