@@ -117,6 +117,11 @@ fn a_new_server_with_the_flag_enters_no_open_cluster() {
     scratch.run(&drain(2), 2, &["secure=false", "loggos security required"]);
     scratch.ok(&drain(1));
 
+    // With another secret, the hook must not take the cluster for one that is down.
+    scratch.ok("secret new secret");
+    let takeover = "kubernetes drain --secure --may-be-down --voters 1 --replicas 2 --data-dir .";
+    scratch.run(&format!("{takeover} --bootstrap {}", first.bootstrap()), 2, &["secure=false"]);
+
     let joiner = serve(&scratch, "joiner", &format!("--join {peer}"));
     says(&joiner, "is up");
     wait_until_ready(first.data_dir(), 4);

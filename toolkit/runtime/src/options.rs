@@ -163,12 +163,21 @@ impl Bootstrap {
         }
     }
 
+    /// A client without TLS or a login, if the user has named the brokers. It has not connected yet.
+    pub fn anonymous(&self) -> Option<Cluster> {
+        self.is_given().then(|| self.client(&Access::default()))
+    }
+
     async fn reach(&self, access: &Access) -> Result<Cluster, ClientError> {
-        let given = (!self.bootstrap.is_empty()).then(|| self.bootstrap.join(","));
-        let target = Target::new(&access.file, given.or_else(|| access.local_address("kafka")).as_deref());
-        let cluster = Cluster::with_security(target.cluster, target.security);
+        let cluster = self.client(access);
         cluster.any().await?;
         Ok(cluster)
+    }
+
+    fn client(&self, access: &Access) -> Cluster {
+        let given = (!self.bootstrap.is_empty()).then(|| self.bootstrap.join(","));
+        let target = Target::new(&access.file, given.or_else(|| access.local_address("kafka")).as_deref());
+        Cluster::with_security(target.cluster, target.security)
     }
 }
 

@@ -71,14 +71,17 @@ impl Drain {
     pub async fn run(&self) -> Result<(), Failure> {
         self.check_voters()?;
 
-        match self.target.connect().await {
-            Ok((admin, _)) => {
-                // A lone server secures itself when it restarts with the flag.
-                if self.secure && self.target.replicas > 1 {
-                    secure_check::check(admin.cluster()).await?;
-                }
-                self.target.drain(&admin).await
+        let connected = self.target.connect().await;
+        // A lone server secures itself when it restarts with the flag.
+        if self.secure && self.target.replicas > 1 {
+            match &connected {
+                Ok((admin, _)) => secure_check::check(admin.cluster()).await?,
+                Err(_) => secure_check::check_as_stranger(&self.target.bootstrap).await?,
             }
+        }
+
+        match connected {
+            Ok((admin, _)) => self.target.drain(&admin).await,
             // This upgrade may be the repair.
             Err(Failure::Failed(why)) if self.may_be_down && self.is_harmless() => {
                 Ok(writeln!(terminal::stdout(), "going on, since no broker is removed: {why}")?)
