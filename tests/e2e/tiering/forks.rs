@@ -442,3 +442,25 @@ fn a_names_new_owner_gets_no_deleted_records_of_the_former_owner() {
     scratch.ok(&format!("acl allow shop alter cluster {admin}"));
     scratch.ok(&format!("topic fork team-deleted shop-3 {then} {shop}"));
 }
+
+#[test]
+fn topics_that_are_deleted_at_once_all_keep_their_deleter() {
+    let scratch = Scratch::new();
+    let server = Server::secured(&["--tier", &scratch.path("store").to_string_lossy()]);
+    let admin = server.as_server();
+    scratch.ok(&format!("user create shop --produce shop-* {admin}"));
+    scratch.ok(&format!("acl allow shop all topic shop-* {admin}"));
+
+    let at_once = |command: &str, options: &str| {
+        std::thread::scope(|threads| {
+            for number in 0..16 {
+                let line = format!("topic {command} shop-{number} {options} --client-config shop.properties");
+                let scratch = &scratch;
+                threads.spawn(move || scratch.ok(&line));
+            }
+        });
+    };
+    at_once("create", "--config remote.storage.enable=true");
+    at_once("delete", "");
+    at_once("undelete", "");
+}
