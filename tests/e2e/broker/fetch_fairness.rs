@@ -106,6 +106,16 @@ fn a_backlog_comes_in_whole_batches_from_each_partition_in_turn() {
     assert_eq!(later.chain(first).collect::<BTreeSet<_>>(), all);
     // `fetch.min.bytes` still holds.
     assert_eq!(call(request(0, -1, &TOPICS).with_min_bytes(3 << 20)).0.len(), TOPICS.len());
+
+    // A batch that doesn't fit behind other records ends the wait for the minimum, which would outlast the
+    // client. The first partition is read to its end, so that no limit cuts its records off.
+    for (max_bytes, partition_max_bytes) in [(50 << 20, 1_000), (1 << 20, 1 << 20)] {
+        let mut waiting = request(0, -1, &TOPICS[..2]).with_max_bytes(max_bytes);
+        waiting.topics[0].partitions[0].fetch_offset = 3;
+        waiting.topics[1].partitions[0].partition_max_bytes = partition_max_bytes;
+        let waiting = waiting.with_min_bytes(1 << 20).with_max_wait_ms(600_000);
+        assert_eq!(given(&Client::connect(&server).call(11, &waiting)), TOPICS[..1]);
+    }
 }
 
 #[test]

@@ -246,6 +246,9 @@ fn read_due(
         if len > 0 || !result.error.is_none() {
             session.make_due(token);
         } else if is_behind && has_slot {
+            // A consumer's next batch didn't fit behind the response's other records. That batch can come
+            // only in a later response, so don't delay it by waiting for `min_bytes`.
+            must_respond |= *bytes > 0 && !waits_for_tier && limits.origin.is_consumer();
             skipped.push(token);
         } else if is_behind {
             session.defer(token);
