@@ -173,6 +173,34 @@ fn topics_that_were_declared_in_the_new_cluster_are_filled_and_promoted() {
 }
 
 #[test]
+fn a_share_group_blocks_a_promotion_until_its_start_is_set_and_never_the_way_back() {
+    let (here, there) = (Server::start(&STEADY), Server::start(&STEADY));
+    let it = Move::new(here.bootstrap(), &there);
+    let (old, new) = (&it.old, &it.new);
+    for (topic, group) in [("jobs", "workers"), ("mails", "mailers")] {
+        it.produce(old, topic, "a:finished\nb:waiting\n");
+        it.change(
+            old,
+            &format!("group reset-offsets {group} --share --topic {topic} --to-offset 1 --execute"),
+        );
+    }
+
+    let promote = |flags: &str, code, words: &[&str]| {
+        it.run(&format!("promote --quiet-for 100ms {flags}"), code, words);
+    };
+    let reset = "group reset-offsets workers --share --topic jobs:0 --to-offset 1 --execute";
+    promote("--groups billing", 1, &["no topic was promoted", reset, "--ignore-share-group mailers"]);
+
+    it.change(new, reset);
+    promote("--topics jobs", 0, &["opened 1 topic"]);
+    assert_eq!(Move::tool(new, "consume jobs --share workers --max 1"), "waiting\n");
+    promote("--ignore-share-group mailers", 0, &["opened 1 topic"]);
+
+    it.change(new, "group reset-offsets auditors --share --topic jobs --to-earliest --execute");
+    it.run("reverse --quiet-for 100ms", 0, &["auditors", "returned"]);
+}
+
+#[test]
 fn conflicts_members_and_late_writes_are_failures() {
     let (here, there) = (Server::start(&STEADY), Server::start(&STEADY));
     let it = Move::new(here.bootstrap(), &there);

@@ -14,6 +14,7 @@ use crate::finding::Finding;
 use crate::migration::{Direction, Migration, Until, problems, selection_of};
 use crate::model::{APPEND_OFFSETS, Names, OPEN, Phase, SCHEMAS, Snapshot, Stage};
 use crate::output::{self, count};
+use crate::share_groups::{self, Readiness};
 use crate::side::Side;
 use crate::{checks, offsets, plan, state};
 
@@ -174,6 +175,14 @@ async fn attempt(
     let (configs, others): (Vec<_>, Vec<_>) =
         checks::differences(&last, &target).into_iter().partition(is_config);
     check([unsettled(&source, &last), absent, others].concat())?;
+
+    // Share groups come after the copying, because a start can be set only within a copy's records. They
+    // never hold up the way back, which may be urgent.
+    let queues = match direction {
+        Direction::Forward => share_groups::readiness(migration, topics, options.ignore_members).await?,
+        Direction::Back => Readiness::default(),
+    };
+    check(queues.blockers)?;
     align_configs(to, configs, options).await?;
 
     let partitions = last.topics.values().map(|topic| topic.partitions.len()).sum();
@@ -185,6 +194,7 @@ async fn attempt(
     ));
     let heading = format!("groups whose offsets were changed in {}, and stay so", to.name);
     output::section(&heading, checks::groups_moved(&last.groups, &target.groups));
+    output::section("share groups that start elsewhere in the new cluster, and stay so", queues.differences);
     Ok(Verified { source: last, target })
 }
 

@@ -61,6 +61,7 @@ pub async fn failover(migration: &Migration<'_>, is_confirmed: bool) -> Result<(
     );
     output::section("groups that resume at their last copied offsets", copies.groups.keys());
     output::line("any later records, topics, commits, ACLs and configs of the old cluster are missing");
+    output::line("no share group was copied; set their starts with `loggos group reset-offsets --share`");
     if !is_confirmed {
         return Err(MigrateError::Unconfirmed);
     }

@@ -1,6 +1,7 @@
 //! What keeps a topic from moving, and what stays behind. Pure.
 
 use loggos_protocol::ids::{GroupId, Offset, TopicName, TopicPartition};
+use loggos_protocol::printable::shell_word;
 
 /// A reason not to open a topic. Source and target are meant in the direction of the copy.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -29,6 +30,15 @@ pub enum Finding {
     GroupActive(GroupId),
     #[error("the copy of group {0} lacks offsets; check loggos.group.offsets.max")]
     OffsetsMissing(GroupId),
+    /// `start` is the source's, unless no fetch has resolved that.
+    #[error(
+        "share group {group} would skip the waiting jobs of {partition}; set its start in the new \
+         cluster with `{}`, or pass --ignore-share-group {group}",
+        reset_command(.group, .partition, .start.as_ref())
+    )]
+    NoShareStart { group: GroupId, partition: TopicPartition, start: Option<Offset> },
+    #[error("share group {0} can't be checked: {1}; --ignore-share-group {0} leaves it out")]
+    UnreadableShareGroup(GroupId, String),
     #[error(
         "topic {0} was deleted and created again in the old cluster; delete its copy in the new one and repeat \
          this step, or leave it out with --exclude"
@@ -61,6 +71,13 @@ pub enum Finding {
     Access { what: &'static str, error: String },
     #[error("{0}")]
     Mirror(String),
+}
+
+fn reset_command(group: &GroupId, partition: &TopicPartition, start: Option<&Offset>) -> String {
+    let group = shell_word(group.as_str());
+    let TopicPartition { topic, partition } = partition;
+    let target = start.map_or_else(|| "--to-earliest".to_owned(), |start| format!("--to-offset {start}"));
+    format!("loggos group reset-offsets {group} --share --topic {topic}:{partition} {target} --execute")
 }
 
 impl Finding {

@@ -7,6 +7,7 @@
 //! | `access` (pure) | the changes of ACLs and quotas |
 //! | `finding`, `error` | what a step reports; why it ends |
 //! | `side`, `groups` | batched requests to one cluster |
+//! | `share_groups` | the queues that `promote` must not leave behind |
 //! | `state` | what is stored in the new cluster: promotions, and the lease of `reverse` |
 //! | `access_log`, `offsets` | the record of copied ACLs and quotas; group offsets at a cutover |
 //! | `migration` | both clusters, and what the steps share |
@@ -28,6 +29,7 @@ mod output;
 mod plan;
 mod reverse;
 mod samples;
+mod share_groups;
 mod side;
 mod start;
 mod state;

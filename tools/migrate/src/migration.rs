@@ -8,7 +8,7 @@ use futures::{StreamExt, stream};
 use loggos_client::ClientError;
 use loggos_mirror::{Report, RouteOptions, Selection, Spec, TopicState, whole};
 use loggos_protocol::acl::{Acl, PatternType, ResourceType, WILDCARD};
-use loggos_protocol::ids::TopicName;
+use loggos_protocol::ids::{GroupId, TopicName};
 use loggos_runtime::client_config::{self, Target};
 use loggos_runtime::options::now;
 use loggos_runtime::signals;
@@ -41,6 +41,11 @@ pub struct MigrationOptions {
     /// What to leave behind
     #[arg(long, value_enum, value_name = "WHAT,...", value_delimiter = ',')]
     skip: Vec<Skip>,
+
+    /// Promote this share group's topics although it has no start in the new cluster, so that its workers
+    /// skip the waiting jobs; may be given several times
+    #[arg(long, value_name = "GROUP")]
+    ignore_share_group: Vec<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -101,6 +106,10 @@ impl<'a> Migration<'a> {
 
     pub fn is_selected(&self, topic: &TopicName) -> bool {
         self.selection.target(topic).is_some()
+    }
+
+    pub fn ignores_share_group(&self, id: &GroupId) -> bool {
+        self.options.ignore_share_group.iter().any(|name| name == id.as_str())
     }
 
     /// The selection without these topics.

@@ -198,7 +198,7 @@ pub async fn left_behind(migration: &Migration<'_>, survey: &Survey) -> Result<L
     others.retain(|group| !migration.groups.is_match(group.id.as_str()));
     name("groups that are not selected", others.iter().map(|group| group.id.to_string()).collect());
     name(
-        "share groups, whose positions and unfinished records are not moved",
+        "the state and configs of share groups, whose starts must be set for a promotion",
         shared.iter().map(|group| group.id.to_string()).collect(),
     );
 

@@ -12,7 +12,7 @@ use crate::model::{
 };
 use crate::output::{self, count};
 use crate::state::{self, Lease};
-use crate::{checks, offsets};
+use crate::{checks, groups, offsets};
 
 const NOT_RETURNED: &str = "no topic has returned";
 
@@ -134,6 +134,13 @@ async fn finish(
         (Ok(here), Ok(there)) => output::section("stays in the new cluster", here.without(&there).lines()),
         (Err(finding), _) | (_, Err(finding)) => output::line(finding),
     }
+
+    // The topics have returned, so a failed listing must not fail the step.
+    let listed = groups::list(new).await.unwrap_or_default();
+    output::section(
+        "share groups stay in the new cluster; set their starts in the old one before their workers run",
+        listed.iter().filter(|group| groups::is_share(group)).map(|group| &group.id),
+    );
     output::line("returned; start the applications on the old cluster");
     Ok(())
 }

@@ -13,9 +13,14 @@ use super::reader::{DecodeError, Decoded, Reader};
 const GROUP_METADATA: i16 = 2;
 const CONSUMER_GROUP_METADATA: i16 = 3;
 const SHARE_GROUP_METADATA: i16 = 11;
+/// The partitions for which a share group has a start.
+const SHARE_GROUP_PARTITIONS: i16 = 15;
 const STREAMS_GROUP_METADATA: i16 = 17;
 /// The types up to it that are not named here describe members, which join again.
 const TYPE_MAX: i16 = 23;
+
+/// The [`Group::other_protocol`] of a share group.
+pub const SHARE: &str = "share";
 
 pub type Groups = BTreeMap<GroupId, Group>;
 
@@ -143,7 +148,7 @@ impl Replay {
                 let (_, mut reader) = Reader::versioned(value, "ConsumerGroupMetadataValue", 0, 0)?;
                 Group { protocol_type: "consumer".to_owned(), generation: reader.i32()?, ..Group::default() }
             }
-            (SHARE_GROUP_METADATA, Some(_)) => other("share"),
+            (SHARE_GROUP_METADATA | SHARE_GROUP_PARTITIONS, Some(_)) => other(SHARE),
             (STREAMS_GROUP_METADATA, Some(_)) => other("streams"),
             (
                 GROUP_METADATA | CONSUMER_GROUP_METADATA | SHARE_GROUP_METADATA | STREAMS_GROUP_METADATA,

@@ -2,8 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use loggos_config::offset_usage::OffsetTally;
 use loggos_config::offsets_limit::{LEAST_DEFAULT, excess_warning};
 use loggos_protocol::ids::{BrokerId, GroupId, PartitionId, ProducerId, TopicId, TransactionalId};
+use loggos_protocol::printable::shell_word;
 use loggos_protocol::registry::access::AclRecord;
 use loggos_protocol::registry::group::{OffsetRecord, PendingOffset, TransactionKey};
 use loggos_protocol::registry::path;
@@ -14,7 +16,7 @@ use loggos_protocol::registry::transaction::{Participant, TransactionState};
 use serde_json::json;
 
 use super::metadata::{Metadata, Partition};
-use super::offsets::{Commit, Commits, Group};
+use super::offsets::{Commit, Commits, Group, SHARE};
 use super::plan::Plan;
 use super::transactions::Transactions;
 
@@ -24,7 +26,7 @@ pub struct Registry {
     pub nodes: BTreeMap<String, Vec<u8>>,
     pub left_behind: BTreeSet<String>,
     pub groups: usize,
-    offsets: usize,
+    offsets: OffsetTally,
     /// The transactional ids of open and prepared transactions, by the producer id of their records.
     pub unfinished: BTreeMap<ProducerId, TransactionalId>,
 }
@@ -58,7 +60,7 @@ impl Registry {
 
     /// The servers' memory and configs are not known yet, so this warns above the least default.
     pub fn offsets_warning(&self) -> Option<String> {
-        excess_warning(self.offsets, LEAST_DEFAULT)
+        excess_warning(self.offsets.usage(), LEAST_DEFAULT)
     }
 
     fn put(&mut self, path: String, record: &impl Record) {
@@ -120,10 +122,14 @@ impl Registry {
     }
 
     fn group(&mut self, plan: &Plan, id: &GroupId, group: &Group, transactions: &mut Transactions) {
-        if let Some(protocol) = &group.other_protocol {
-            self.left_behind
-                .insert(format!("the state of the {protocol} group {id}, except committed offsets"));
-        }
+        self.left_behind.extend(group.other_protocol.as_deref().map(|protocol| match protocol {
+            SHARE => format!(
+                "share group {id}; its workers would skip the waiting jobs, so first set their start with \
+                 `loggos group reset-offsets {} --share`",
+                shell_word(id.as_str())
+            ),
+            _ => format!("the state of the {protocol} group {id}, except committed offsets"),
+        }));
         if id.as_str().is_empty() {
             self.left_behind.insert("the offsets of the group with an empty id".to_owned());
             return;
@@ -139,7 +145,7 @@ impl Registry {
             for (partition, commits) in partitions {
                 if let Some(record) = self.offset(id, topic.id(), commits, transactions) {
                     self.put(path::offset(id, name, *partition), &record);
-                    self.offsets += 1;
+                    self.offsets.add(id, name, &record);
                 }
             }
         }

@@ -9,7 +9,9 @@ use proptest::prelude::*;
 use proptest::sample::Index;
 
 use super::metadata::{Metadata, Partition};
+use super::plan::Plan;
 use super::reader::Decoded;
+use super::registry::Registry;
 use super::{fuzz, kraft, offsets, transactions};
 
 const ID: [u8; 16] = [7; 16];
@@ -157,6 +159,19 @@ fn the_latest_commit_in_the_log_wins() {
     assert_eq!(after(&[commit(2, Some(7)), commit(3, None), end(7, true)]), Some((3, 0)));
     assert_eq!(after(&[commit(2, Some(7)), commit(3, Some(8)), end(8, true), end(7, true)]), Some((3, 0)));
     assert_eq!(after(&[commit(1, None), batch(OFFSET_KEY, None, None)]), None);
+}
+
+#[test]
+fn each_share_group_is_named_unless_it_was_deleted() {
+    let mut replay = offsets::Replay::default();
+    let value = Some(&[0, 0][..]);
+    for (kind, group, value) in [(11, b'a', value), (15, b'b', value), (11, b'c', value), (11, b'c', None)] {
+        replay.batch(&batch(&[0, kind, 0, 1, group], value, None)).unwrap();
+    }
+
+    let notes = Registry::new(&Plan { groups: replay.finish(), ..Plan::default() }).left_behind;
+    let named = Vec::from_iter(notes.iter().filter_map(|note| note.split(';').next()));
+    assert_eq!(named, ["share group a", "share group b"]);
 }
 
 #[test]
