@@ -192,6 +192,25 @@ fn a_transactional_topic_moves_there_and_back_at_its_offsets() {
 }
 
 #[test]
+fn a_declared_topic_gets_no_filler_and_goes_on_once_its_user_has_closed_it() {
+    between(&[], &[], |old, new| {
+        old.create("pay", "");
+        new.create("pay", "");
+        old.write("pay", "a=1");
+        old.once(new, "pay", 0, &[]);
+
+        old.transact("pay", &[("b=1", true), ("c=1", true)]);
+        old.once(new, "pay", 1, &["`loggos topic alter pay --config loggos.append.offsets=given`"]);
+        assert_eq!(new.read("pay").0, old.read("pay").0[..2]);
+        assert!(new.has("pay", OPEN));
+
+        new.alter("pay", "loggos.append.offsets=given");
+        old.once(new, "pay", 0, &[]);
+        assert_eq!(new.read("pay"), old.read("pay"));
+    });
+}
+
+#[test]
 fn a_running_mirror_lets_go_of_an_opened_copy_and_returns_only_on_request() {
     between(&[], &[], |old, new| {
         let dir = Scratch::new();

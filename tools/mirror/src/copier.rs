@@ -24,7 +24,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::error::Trouble;
 use crate::recreated::{TopicIds, is_gone};
-use crate::shape::{Found, Piece, Rules, Shaped, shape};
+use crate::shape::{Found, Piece, Rules, ShapeError, Shaped, shape};
 use crate::status::Status;
 use crate::writer::{self, Failure, Identity, Write, Written};
 
@@ -186,6 +186,7 @@ impl Flow {
 /// A partition's share of a fetch.
 struct Read {
     from: FetchFrom,
+    target: TopicPartition,
     number: u64,
     end: Offset,
     rules: Rules,
@@ -434,6 +435,7 @@ impl Copier {
                     FetchFrom { partition: source_tp.clone(), offset: position, last_epoch, max_bytes };
                 Read {
                     from,
+                    target: flow.copy.target.clone(),
                     number: flow.number,
                     end: flow.end(),
                     rules,
@@ -573,8 +575,11 @@ async fn chunks(
             let offsets = read.from.offset..raw.next;
             let found =
                 Found { offsets, batches: &raw.batches, hidden: &raw.hidden, now: clock::now(), room_bytes };
-            let Shaped { pieces, next } = shape(read.rules, read.end, &found)
-                .map_err(|error| Trouble::Shape(source_tp.clone(), error))?;
+            let Shaped { pieces, next } =
+                shape(read.rules, read.end, &found).map_err(|error| match error {
+                    ShapeError::RefusedGap(at) => Trouble::NeedsFence { target: read.target.clone(), at },
+                    error => Trouble::Shape(source_tp.clone(), error),
+                })?;
             Ok(Chunk {
                 pieces,
                 next,

@@ -11,6 +11,7 @@ use tokio::task::JoinError;
 
 use crate::plan::SelectionError;
 use crate::recreated::{Recreated, choices};
+use crate::settings::{APPEND_OFFSETS, GIVEN};
 use crate::shape::ShapeError;
 
 #[derive(Debug, thiserror::Error)]
@@ -69,6 +70,13 @@ pub enum Trouble {
     Partition(TopicPartition, #[source] ClientError),
     #[error("{0}: {1}")]
     Shape(TopicPartition, #[source] ShapeError),
+    #[error(
+        "{target} is copied only up to offset {at}, which has no record in the source: a topic that is \
+         open to producers would need an invented record there. In the target, close it with \
+         `loggos topic alter {} --config {APPEND_OFFSETS}={GIVEN}`",
+        .target.topic
+    )]
+    NeedsFence { target: TopicPartition, at: Offset },
     /// Another mirror was quicker, or the copy was opened. Reading its end again tells which.
     #[error("{0}: {1}")]
     Overtaken(TopicPartition, #[source] ClientError),

@@ -59,6 +59,14 @@ pub async fn warn(source: &str, spec: &Spec) {
     }
 }
 
+/// Says that the source's schemas are not copied, so that the ids in the copies mean nothing in the target.
+pub fn schemas(which: &str) -> String {
+    format!(
+        "left behind: {which}; decode the copies with the source's registry (--schema-registry), or mirror \
+         _schemas without a prefix if the target registers no schemas"
+    )
+}
+
 /// Says that a share group is not copied, and what that means for its workers.
 pub fn share_group(group: &str) -> String {
     format!(

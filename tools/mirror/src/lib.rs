@@ -332,6 +332,7 @@ async fn mirror(
             on_recreated: one.on_recreated.unwrap_or(options.on_recreated),
             codec,
             excluded_configs: pattern("exclude-configs", &options.exclude_configs)?,
+            warns_of_schemas: true,
             name: one.name,
         };
         running.spawn(show(source, Arc::clone(&status), stopped.clone()));

@@ -40,6 +40,10 @@ pub struct Origin {
     /// The offset from which the source has truncated records that the copy has.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub truncated_at: Option<Offset>,
+    /// Whether the copy is in Loggos, and gets no fillers while it lacks a fence. Releases up to 0.9.0 store
+    /// none, so their copies go on as they have begun.
+    #[serde(default)]
+    pub refuses_fillers: bool,
 }
 
 impl Origin {

@@ -33,8 +33,10 @@ pub enum Gaps {
     Padded,
     /// Not at all, but a transaction marker can take the offset of a marker or an aborted record.
     Markers,
-    /// Not at all.
+    /// Not at all, so a filler takes each such offset.
     Fillers,
+    /// Not until the topic is fenced, so the copy stops at its first gap.
+    Refused,
 }
 
 /// What a target topic accepts.
@@ -89,6 +91,8 @@ impl Piece {
 pub enum ShapeError {
     #[error("{gap} offsets from {from} on have no record, and no more than {FILLERS_MAX} can be filled")]
     GapTooLong { gap: i64, from: Offset },
+    #[error("offset {0} has no record, and gets no filler")]
+    RefusedGap(Offset),
     #[error("the batch at offset {0} can't be read: {1}")]
     Batch(Offset, #[source] BatchError),
 }
@@ -115,28 +119,16 @@ pub struct Shaped {
     pub next: Offset,
 }
 
-/// The writes that continue a copy from its `end`. Unless its room runs out, they reach the end of `found`.
+/// The writes that continue a copy from its `end`. They reach the end of `found`, unless its room runs out or
+/// a gap is refused.
 pub fn shape(rules: Rules, end: Offset, found: &Found<'_>) -> Result<Shaped, ShapeError> {
     let mut shaper = Shaper { rules, hidden: found.hidden, end, open: None, pieces: Vec::new(), bytes: 0 };
-    let is_small = |batch: &Batch| batch.len() < rules.small_bytes() && rules.append_time(batch).is_none();
-    let room_bytes = found.room_bytes.max(found.batches.iter().map(Batch::len).sum());
+    let next = match shaper.add_fetch(found) {
+        // The records before the gap are written, and the next fetch begins with the gap.
+        Err(ShapeError::RefusedGap(gap)) if gap > end => gap,
+        next => next?,
+    };
 
-    let mut next = found.offsets.end;
-    for (index, batch) in found.batches.iter().enumerate() {
-        let following = found.batches.get(index + 1);
-        let has_neighbour = shaper.open.is_some() || following.is_some_and(is_small);
-        shaper.add(batch, found.offsets.start, is_small(batch) && has_neighbour)?;
-
-        // This is as if the fetch had ended here. The other batches are fetched again.
-        let is_progress = batch.header.next_offset() > found.offsets.start;
-        if shaper.bytes > room_bytes && following.is_some() && is_progress {
-            next = batch.header.next_offset();
-            break;
-        }
-    }
-
-    let kind = shaper.open.as_ref().map_or(Kind::default(), |open| open.kind);
-    shaper.bridge(next, found.now, kind)?;
     shaper.close();
     Ok(Shaped { pieces: shaper.pieces, next })
 }
@@ -179,6 +171,32 @@ struct Shaper<'a> {
 }
 
 impl Shaper<'_> {
+    /// Adds what a fetch has found, and returns the next offset to fetch.
+    fn add_fetch(&mut self, found: &Found<'_>) -> Result<Offset, ShapeError> {
+        let rules = self.rules;
+        let is_small =
+            |batch: &Batch| batch.len() < rules.small_bytes() && rules.append_time(batch).is_none();
+        let room_bytes = found.room_bytes.max(found.batches.iter().map(Batch::len).sum());
+
+        let mut next = found.offsets.end;
+        for (index, batch) in found.batches.iter().enumerate() {
+            let following = found.batches.get(index + 1);
+            let has_neighbour = self.open.is_some() || following.is_some_and(is_small);
+            self.add(batch, found.offsets.start, is_small(batch) && has_neighbour)?;
+
+            // This is as if the fetch had ended here. The other batches are fetched again.
+            let is_progress = batch.header.next_offset() > found.offsets.start;
+            if self.bytes > room_bytes && following.is_some() && is_progress {
+                next = batch.header.next_offset();
+                break;
+            }
+        }
+
+        let kind = self.open.as_ref().map_or(Kind::default(), |open| open.kind);
+        self.bridge(next, found.now, kind)?;
+        Ok(next)
+    }
+
     /// Adds the records of a batch from the offset `from` on.
     fn add(&mut self, batch: &Batch, from: Offset, merges: bool) -> Result<(), ShapeError> {
         let header = batch.header;
@@ -252,6 +270,7 @@ impl Shaper<'_> {
             Gaps::Markers if is_hidden && gap <= MARKERS_MAX => {
                 self.cover(to, MARKERS_PER_REQUEST, Piece::Markers);
             }
+            Gaps::Refused => return Err(ShapeError::RefusedGap(self.end)),
             _ if gap > FILLERS_MAX => return Err(ShapeError::GapTooLong { gap, from: self.end }),
             Gaps::Markers | Gaps::Fillers => {
                 let kind =
@@ -462,6 +481,28 @@ mod tests {
             assert_eq!(end, goal);
             assert_eq!(copied, Vec::from_iter(source.iter().flat_map(decoded).map(|(record, _)| record)));
         }
+    }
+
+    #[test]
+    fn a_copy_that_refuses_fillers_gets_the_records_before_the_first_gap() {
+        let at = |base, records: &[(i32, usize)]| batch(Offset::new(base), Compression::None, records);
+        let rules = rules(Gaps::Refused);
+        let gap = Offset::new(2);
+        let dense = at(0, &[(0, 9), (0, 9)]);
+
+        // The gap is between batches, within a batch, and at the end.
+        for source in
+            [vec![dense.clone(), at(3, &[(0, 9)])], vec![at(0, &[(0, 9), (0, 9), (1, 9)])], vec![dense]]
+        {
+            let from = |start| shape(rules, start, &found(start..Offset::new(4), &source));
+            let Shaped { pieces, next } = from(Offset::ZERO).unwrap();
+            let [Piece::Batch(copied)] = &pieces[..] else { panic!("{pieces:?}") };
+            assert_eq!((next, copied.header.next_offset(), decoded(copied).count()), (gap, gap, 2));
+            assert!(matches!(from(gap), Err(ShapeError::RefusedGap(refused)) if refused == gap));
+        }
+
+        let late = shape(rules, Offset::ZERO, &found(gap..gap.next(), &[at(2, &[(0, 9)])]));
+        assert!(matches!(late, Err(ShapeError::RefusedGap(refused)) if refused == Offset::ZERO));
     }
 
     #[test]

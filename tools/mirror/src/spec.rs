@@ -41,6 +41,8 @@ pub struct Source {
     pub codec: Option<Compression>,
     /// The topic configs that may differ in the target.
     pub excluded_configs: Option<Regex>,
+    /// Whether to warn if the schemas stay behind. A migration moves its topics in several runs.
+    pub warns_of_schemas: bool,
 }
 
 impl Source {
@@ -55,6 +57,7 @@ impl Source {
             on_recreated,
             codec: None,
             excluded_configs: None,
+            warns_of_schemas: false,
         }
     }
 }

@@ -243,8 +243,8 @@ impl Topic {
         self.note_shortfalls(&plan, &in_target);
 
         Ok(Copying {
+            rules: rules(pass, &in_target, &lineage.origin),
             origin: Origin { configs: Some(baseline), ..lineage.origin },
-            rules: rules(pass, &in_target),
             can_trim: in_target.deletes() && !in_target.is_enabled("loggos.protected"),
             follows_start: plan.has_same_retention(&in_target),
             tombstone_ms: in_source.tombstone_ms(),
@@ -499,11 +499,12 @@ fn fence(configs: &[ConfigValue]) -> Fence {
     }
 }
 
-fn rules(pass: &Pass<'_>, configs: &[ConfigValue]) -> Rules {
+fn rules(pass: &Pass<'_>, configs: &[ConfigValue], origin: &Origin) -> Rules {
     let mode = configs.value(APPEND_OFFSETS);
     let bytes = |name| configs.value(name).and_then(|bytes| bytes.parse().ok()).unwrap_or(usize::MAX);
     let (gaps, segment_bytes) = match mode {
         Some(GIVEN) => (pass.gaps.0, usize::MAX),
+        Some(_) if origin.refuses_fillers => (Gaps::Refused, usize::MAX),
         Some(_) => (Gaps::Fillers, usize::MAX),
         None => (pass.gaps.1, bytes("segment.bytes")),
     };

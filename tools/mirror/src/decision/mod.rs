@@ -224,6 +224,7 @@ fn next_action<'a>(facts: &Facts<'a>, run: &mut Run) -> Action<'a> {
         fenced: Some(fences.copy == Fence::Set && !run.is_borrowed),
         reversals: origins.reversals(run),
         initial_partitions: Some(initial_partitions),
+        refuses_fillers: fences.copy != Fence::Unsupported && ours.is_none_or(|ours| ours.refuses_fillers),
         ..Origin::default()
     };
     let last_configs = ours.or(returning).and_then(|origin| origin.configs.as_ref());

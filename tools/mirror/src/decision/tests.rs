@@ -350,6 +350,25 @@ fn the_way_back_needs_no_origin_but_an_original_without_records_of_its_own() {
 }
 
 #[test]
+fn only_kafka_and_the_copies_of_earlier_releases_get_fillers() {
+    let refuses_after_run = |world: &mut World| {
+        assert_eq!(world.run(A, ONCE), ["Copy"]);
+        world.topic(B).origin.as_ref().unwrap().refuses_fillers
+    };
+    let mut world = World::new();
+    world.create(B, 1, Fence::Unsupported);
+    assert!(!refuses_after_run(&mut world));
+
+    world.create(B, 1, Fence::Lifted);
+    assert!(refuses_after_run(&mut world));
+    assert!(refuses_after_run(&mut world), "a copy's records don't make it an earlier release's");
+    assert_eq!(world.topic(B).fence, Fence::Lifted);
+
+    world.topic(B).origin.as_mut().unwrap().refuses_fillers = false;
+    assert!(!refuses_after_run(&mut world));
+}
+
+#[test]
 fn a_copy_whose_origin_has_expired_counts_from_offset_zero() {
     let mut world = World::new();
     world.run(A, ENDLESS);

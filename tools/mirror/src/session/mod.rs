@@ -63,6 +63,8 @@ struct Session<'a> {
     group_errors: BTreeMap<String, ClientError>,
     /// With `once`, the share groups that the user has asked for by name.
     named_share_groups: BTreeSet<String>,
+    /// Whether the source was asked if it hides `_schemas` from the user.
+    has_checked_schema_rights: bool,
     /// The warnings that were logged, and since when each problem exists unless it was logged.
     warned: BTreeSet<String>,
     problems: BTreeMap<String, Option<Instant>>,
@@ -106,6 +108,7 @@ pub async fn run(
         error: None,
         group_errors: BTreeMap::new(),
         named_share_groups: BTreeSet::new(),
+        has_checked_schema_rights: false,
         warned: BTreeSet::new(),
         problems: BTreeMap::new(),
         copies: BTreeMap::new(),

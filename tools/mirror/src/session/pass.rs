@@ -11,8 +11,9 @@ use std::time::Duration;
 
 use loggos_client::group_admin::{CommittedOffsets, OffsetAndMetadata};
 use loggos_client::{ClientError, EpochHistory, Membership};
-use loggos_protocol::ids::{Offset, Timestamp, TopicPartition};
-use loggos_protocol::internal::ORIGINS_GROUP;
+use loggos_protocol::acl::Operation;
+use loggos_protocol::ids::{Offset, Timestamp, TopicName, TopicPartition};
+use loggos_protocol::internal::{ORIGINS_GROUP, SCHEMAS_TOPIC};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_registry::clock;
 use tokio::time::{Instant, sleep};
@@ -49,6 +50,10 @@ impl Session<'_> {
 
         let (mut from, mut to) = tokio::try_join!(Survey::of(&self.from), Survey::of(&self.to))?;
         self.select(&from, &to);
+        if self.source.warns_of_schemas {
+            self.warn_of_schemas(&from).await;
+        }
+
         let targets = self.topics.values().flat_map(|topic| to.partitions(&topic.target)).collect();
         to.read_ranges(targets).await;
         let sources = self.topics.keys().flat_map(|topic| from.partitions(topic)).collect();
@@ -134,6 +139,23 @@ impl Session<'_> {
             self.warn_once(
                 "no topic matches the pattern yet; the regular expression must match whole names".to_owned(),
             );
+        }
+    }
+
+    /// A target serves the source's schemas only from a copy that keeps the name `_schemas`.
+    async fn warn_of_schemas(&mut self, from: &Survey) {
+        let schemas = TopicName::from(SCHEMAS_TOPIC);
+        if self.topics.get(&schemas).is_some_and(|topic| topic.target == schemas) {
+            return;
+        }
+
+        if from.metadata.topics.contains_key(&schemas) {
+            self.warn_once(left_behind::schemas("the schemas in _schemas"));
+        } else if !self.has_checked_schema_rights {
+            self.has_checked_schema_rights = true;
+            if from.admin.lacks_on_topic(&schemas, Operation::Describe).await {
+                self.warn_once(left_behind::schemas("any schemas (the user can't see _schemas)"));
+            }
         }
     }
 
