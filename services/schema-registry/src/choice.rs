@@ -34,7 +34,7 @@ enum Relation {
     Mirrored,
     TopicRecordName,
     RecordName,
-    /// Records are copied between topics with their ids.
+    /// Records are copied between topics with their ids, but also between clusters, whose ids differ.
     OtherTopic,
     OtherPart,
 }
@@ -44,12 +44,25 @@ fn relation(subject: &str, own: &str) -> Relation {
     let (topic, part) = own.rsplit_once('-').unwrap_or_default();
     match name.rsplit_once('-') {
         _ if name == own => Relation::Own,
-        _ if own.strip_suffix(name).is_some_and(|prefix| prefix.ends_with('.')) => Relation::Mirrored,
+        _ if is_prefixed(own, name) => Relation::Mirrored,
         Some((_, suffix)) if suffix == part => Relation::OtherTopic,
         Some((_, "key" | "value")) => Relation::OtherPart,
         Some((prefix, _)) if prefix == topic => Relation::TopicRecordName,
+        Some((prefix, suffix)) if is_record_name(suffix) && !is_prefixed(topic, prefix) => {
+            Relation::OtherTopic
+        }
         _ => Relation::RecordName,
     }
+}
+
+/// Whether `copy` is `original` with a mirror's prefix.
+fn is_prefixed(copy: &str, original: &str) -> bool {
+    copy.strip_suffix(original).is_some_and(|prefix| prefix.ends_with('.'))
+}
+
+/// Tells `orders-shop.Order`, which belongs to a topic, from a freely chosen subject such as `page-view`.
+fn is_record_name(name: &str) -> bool {
+    name.rsplit('.').next().is_some_and(|unqualified| unqualified.starts_with(char::is_uppercase))
 }
 
 /// The index of the likeliest among the subjects that have an id, and why it may be wrong. `own` is
@@ -72,16 +85,17 @@ pub fn choose(candidates: &[(&str, Guid)], own: &str, usage: Usage) -> Option<(u
         let is_elsewhere = subject::context(subject) != context;
         Some((rank, is_elsewhere, relation, index, guid))
     });
-    let (rank, is_elsewhere, relation, index, guid) = ranked.clone().min()?;
+    let (rank, _, relation, index, guid) = ranked.clone().min()?;
 
     let ambiguity = if ranked.any(|(other_rank, .., other)| other_rank == rank && other != guid) {
         Some("its id has several schemas that may be this topic's; name the context in --schema-registry")
-    } else if relation >= Relation::OtherTopic && is_elsewhere {
-        Some("its id is only that of another topic in another context; name the context in --schema-registry")
-    } else if (relation >= Relation::OtherTopic && usage == Usage::LongValue)
-        || (relation > Relation::Mirrored && usage == Usage::LongKey)
-    {
+    } else if relation > Relation::Mirrored && usage == Usage::LongKey {
         Some("its eight bytes may be a number, since the topic's own subject lacks its id")
+    } else if relation >= Relation::OtherTopic {
+        Some(
+            "its id is ambiguous, since only another topic's subject has it; name the producer's registry \
+             in --schema-registry, or register the schema for this topic",
+        )
     } else {
         None
     };
@@ -100,10 +114,14 @@ mod tests {
             (":.eu:t-value t-value", "t-value", Usage::Framed, Some((1, true))),
             ("u-value :.eu:a.B", "t-value", Usage::Framed, Some((0, true))),
             (":.eu:u-value", "t-value", Usage::Framed, Some((0, true))),
-            ("u-value", "t-value", Usage::Framed, Some((0, false))),
+            ("u-value", "t-value", Usage::Framed, Some((0, true))),
+            ("u-a.B", "t-value", Usage::Framed, Some((0, true))),
+            ("t-a.B", "east.t-value", Usage::Framed, Some((0, false))),
+            ("a.B", "t-value", Usage::Framed, Some((0, false))),
+            ("page-view", "t-value", Usage::Framed, Some((0, false))),
             ("u-value", "t-value", Usage::LongValue, Some((0, true))),
             ("t-value", "t-key", Usage::Key, None),
-            ("u-key", "t-key", Usage::Key, Some((0, false))),
+            ("u-key", "t-key", Usage::Key, Some((0, true))),
             ("t-value", "t-key", Usage::LongKey, None),
             ("t-value u-key t-a.B", "t-key", Usage::LongKey, Some((2, true))),
             ("t-key", "east.t-key", Usage::LongKey, Some((0, false))),

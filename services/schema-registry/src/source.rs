@@ -195,10 +195,6 @@ impl Api<'_> {
             #[serde(rename = "doubts")]
             ambiguities: Option<Vec<String>>,
         }
-        #[derive(Deserialize)]
-        struct Version {
-            subject: String,
-        }
 
         let mut query = format!("subject={}&usage={usage}", path_segment(subject));
         let Found { json, ambiguities } = match self.get(&format!("/schemas/ids/{id}?{query}")).await {
@@ -217,22 +213,39 @@ impl Api<'_> {
             found => found?,
         };
 
-        // `usage` is Loggos' own parameter. With another server, the id's subjects show here whether the
-        // bytes are likely to be an id at all. They share one schema, so any common GUID will do.
         let ambiguity = match ambiguities {
             Some(mut ambiguities) => ambiguities.pop(),
-            None if usage == Usage::Framed => None,
-            None => {
-                let versions: Vec<Version> =
-                    self.get(&format!("/schemas/ids/{id}/versions?deleted=true&{query}")).await?;
-                let candidates: Vec<_> =
-                    versions.iter().map(|one| (subject::split(&one.subject).1, Guid([0; 16]))).collect();
-                let (_, ambiguity) =
-                    choose(&candidates, subject, usage).ok_or(Error::IdNotFound(SchemaId::Id(id)))?;
-                ambiguity.map(str::to_owned)
-            }
+            None => match self.ambiguity_by_subjects(id, subject, usage, &query).await {
+                // Not every schema registry lists an id's subjects, and these bytes are surely an id.
+                Err(_) if usage == Usage::Framed => None,
+                ambiguity => ambiguity?,
+            },
         };
         Ok((NewSchema { id: Some(id), ..json }, ambiguity))
+    }
+
+    /// Judges an id by its subjects, for a server that doesn't know Loggos' parameter `usage`.
+    async fn ambiguity_by_subjects(
+        &self,
+        id: i32,
+        subject: &str,
+        usage: Usage,
+        query: &str,
+    ) -> Result<Option<String>, DecodeError> {
+        #[derive(Deserialize)]
+        struct Version {
+            subject: String,
+        }
+
+        let versions: Vec<Version> =
+            self.get(&format!("/schemas/ids/{id}/versions?deleted=true&{query}")).await?;
+
+        // The subjects share one schema, so any common GUID will do.
+        let candidates: Vec<_> =
+            versions.iter().map(|one| (subject::split(&one.subject).1, Guid([0; 16]))).collect();
+        let (_, ambiguity) =
+            choose(&candidates, subject, usage).ok_or(Error::IdNotFound(SchemaId::Id(id)))?;
+        Ok(ambiguity.map(str::to_owned))
     }
 
     /// Fetches all that a schema refers to, and parses it.

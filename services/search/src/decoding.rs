@@ -89,6 +89,7 @@ struct Schemas {
     store: Option<Store>,
     resolver: Resolver,
     first_failure: OnceLock<DecodeError>,
+    first_ambiguity: OnceLock<String>,
     /// The outcome and the time of the last catch-up, if that still counts.
     caught_up: Mutex<Option<(Result<(), DecodeError>, Instant)>>,
 }
@@ -105,14 +106,24 @@ impl Decoder {
     }
 
     fn with(store: Option<Store>, resolver: Resolver) -> Self {
-        let schemas =
-            Schemas { store, resolver, first_failure: OnceLock::new(), caught_up: Mutex::default() };
+        let schemas = Schemas {
+            store,
+            resolver,
+            first_failure: OnceLock::new(),
+            first_ambiguity: OnceLock::new(),
+            caught_up: Mutex::default(),
+        };
         Self(Some(Arc::new(schemas)))
     }
 
     /// The first reason for which a key or value that names a schema was not decoded.
     pub fn first_failure(&self) -> Option<&DecodeError> {
         self.0.as_ref()?.first_failure.get()
+    }
+
+    /// The first reason for which a key or value may have been decoded with the wrong schema.
+    pub fn first_ambiguity(&self) -> Option<&str> {
+        self.0.as_ref()?.first_ambiguity.get().map(String::as_str)
     }
 
     /// Notes that the next records may have schemas that are not loaded yet.
@@ -168,6 +179,10 @@ impl Schemas {
                 .payload(record, part)
                 .and_then(|payload| resolved.decode(&payload))
                 .map_err(undecodable)?;
+            if let Some(reason) = &resolved.ambiguity {
+                self.first_ambiguity.get_or_init(|| reason.clone());
+            }
+
             Ok(Decoding::Json {
                 schema_id: resolved.id,
                 context: resolved.context.clone(),

@@ -61,6 +61,28 @@ fn migrate_brings_the_schemas_along_with_their_ids_and_adopt_opens_them() {
 }
 
 #[test]
+fn a_mirror_names_the_schemas_that_it_leaves_and_another_topics_id_is_ambiguous() {
+    let (live, analysis, scratch) = (Server::start(&STEADY), Server::start(&STEADY), Scratch::new());
+    let (from, to) = (live.bootstrap(), analysis.bootstrap());
+    assert_eq!(Schemas::of(&live).register("views-value", &record("View", ["millis"])), 1);
+    assert_eq!(Schemas::of(&analysis).register("invoices-value", &record("Invoice", ["cents"])), 1);
+    scratch.produce(&format!("views --encode -b {from}"), r#"{"millis":250}"#);
+
+    for flags in ["--topics views", "--prefix eu."] {
+        let mirror = format!("mirror --from {from} --to {to} --once {flags}");
+        scratch.run(&mirror, 0, &["left behind: the schemas", "--schema-registry"]);
+    }
+    for flags in ["--decode", "--decode --json", "--where millis=250"] {
+        scratch.run(&format!("consume views -e {flags} -b {to}"), 0, &["its id is ambiguous"]);
+    }
+
+    let registry = format!("http://{}", live.addresses().http);
+    let line =
+        loggos_ok(&["consume", "views", "-e", "--decode", "-J", "--schema-registry", &registry, "-b", &to]);
+    assert!(line.contains(r#"{"millis":250}"#) && !line.contains("value_error"), "{line}");
+}
+
+#[test]
 fn inlined_references_and_the_global_context_work_as_in_confluents_registry() {
     let server = Server::start(&STEADY);
     let api = Schemas::of(&server);

@@ -59,7 +59,8 @@ fn shown(decoded: Option<Decoded>, part: &str, id: &TopicPartition, record: &Rec
         Decoded::Json { json, skipped, .. } => {
             if let Some(reason) = skipped {
                 complain(&format!(
-                    "the {part} at offset {} of {id} may be incomplete, and --json has its bytes: {reason}",
+                    "the {part} at offset {} of {id} may be wrong or incomplete, and --json has its bytes: \
+                     {reason}",
                     record.offset
                 ));
             }

@@ -59,11 +59,12 @@ pub struct Matcher {
     pub filter: Arc<Filter>,
     pub decoder: Decoder,
     has_warned: bool,
+    has_named_ambiguity: bool,
 }
 
 impl Matcher {
     pub fn new(filter: Filter, decoder: Decoder) -> Self {
-        Self { filter: Arc::new(filter), decoder, has_warned: false }
+        Self { filter: Arc::new(filter), decoder, has_warned: false, has_named_ambiguity: false }
     }
 
     pub async fn matches(&mut self, topic: &TopicName, record: &Record) -> Result<bool, Failure> {
@@ -76,8 +77,8 @@ impl Matcher {
         Ok(self.filter.matches(record, decoded.json()))
     }
 
-    /// Says once that a record could not be decoded, since the filter may miss it. Fails if the user may not
-    /// read the schemas.
+    /// Says once that a record could not be decoded, or only by a guess, since the filter may miss it. Fails
+    /// if the user may not read the schemas.
     pub fn check_decoding(&mut self) -> Result<(), Failure> {
         match self.decoder.first_failure() {
             Some(DecodeError::Denied(reason)) => return Err(without_schemas(reason)),
@@ -86,6 +87,13 @@ impl Matcher {
                 self.has_warned = true;
             }
             _ => {}
+        }
+
+        if let Some(reason) = self.decoder.first_ambiguity()
+            && !self.has_named_ambiguity
+        {
+            complain(&format!("a record may be filtered by the wrong schema: {reason}"));
+            self.has_named_ambiguity = true;
         }
         Ok(())
     }
