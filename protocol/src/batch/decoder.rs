@@ -1,6 +1,9 @@
 //! Decompresses the four codecs chunk by chunk, with buffers and contexts that outlast a batch.
 //!
 //! Decompression stops at a limit, because a few kilobytes can expand to gigabytes.
+//!
+//! Java and librdkafka disagree about unusual streams. A leader takes from a producer only what both read.
+//! From a log, everything is read that Java reads, because Kafka stores that.
 
 // A build without some codecs leaves their constants and helpers unused.
 #![cfg_attr(not(all(feature = "gzip", feature = "snappy", feature = "lz4", feature = "zstd")), allow(unused))]
@@ -13,6 +16,7 @@ use bytes::{Buf, Bytes};
 
 use super::BatchError;
 use super::codec::XERIAL_HEADER;
+use super::gzip_header;
 use super::header::Compression;
 use super::lz4_frame::Lz4Frame;
 use super::spares::{Spares, room};
@@ -20,6 +24,8 @@ use super::spares::{Spares, room};
 /// The length of the prefix that distinguishes xerial's framing from a bare block; the versions after it may
 /// grow.
 const XERIAL_MAGIC: usize = 8;
+/// Between blocks, Java tells a further header from a block's length by these bytes.
+const XERIAL_LENGTH_BYTES: usize = size_of::<u32>();
 /// No snappy block expands by more: three bytes copy at most 64.
 const SNAPPY_RATIO_MAX: usize = 22;
 /// The bytes of a chunk, where the codec leaves the choice. They fit into a processor's second cache.
@@ -27,6 +33,11 @@ const STEP_BYTES: usize = 256 << 10;
 /// A zstd frame that states a size of up to so many bytes is one chunk, which saves a copy out of its window.
 /// It is more than librdkafka's `batch.size`.
 const WHOLE_FRAME_BYTES: u64 = 1 << 20;
+const ZSTD_MAGIC: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
+/// A zstd frame with this flag has no window descriptor.
+const ZSTD_SINGLE_SEGMENT: u8 = 1 << 5;
+/// The descriptor of the largest window that Java reads, 128 MiB.
+const ZSTD_WINDOW_DESCRIPTOR_MAX: u8 = 17 << 3;
 /// Only a block of snappy can be a larger chunk.
 const LARGE_BLOCK_BYTES: usize = 4 << 20;
 
@@ -65,8 +76,10 @@ enum Source<'a> {
     Gzip {
         rest: &'a [u8],
         position: GzipPosition,
+        is_first_member: bool,
     },
     SnappyBlock(&'a [u8]),
+    /// What follows xerial's first header, or a block.
     #[cfg(feature = "snappy")]
     Xerial(&'a [u8]),
     #[cfg(feature = "lz4")]
@@ -78,6 +91,7 @@ enum Source<'a> {
     Zstd {
         rest: &'a [u8],
         is_in_frame: bool,
+        is_first_frame: bool,
     },
 }
 
@@ -105,25 +119,7 @@ pub(super) struct Decoder<'a> {
 impl<'a> Decoder<'a> {
     /// Reads whatever a log may hold. `codec` is not `None`.
     pub(super) fn new(codec: Compression, packed: &'a [u8], limit: usize) -> Result<Self, BatchError> {
-        let source = match codec {
-            #[cfg(feature = "gzip")]
-            Compression::Gzip => Source::Gzip { rest: packed, position: GzipPosition::BetweenMembers },
-            #[cfg(feature = "snappy")]
-            Compression::Snappy if is_xerial_header(packed) => Source::Xerial(packed),
-            #[cfg(feature = "snappy")]
-            Compression::Snappy => Source::SnappyBlock(packed),
-            #[cfg(feature = "lz4")]
-            Compression::Lz4 => match Lz4Frame::open(packed) {
-                Some(frame) => Source::Lz4(frame),
-                None => Source::Lz4Unportable(Box::new(lz4_flex::frame::FrameDecoder::new(packed))),
-            },
-            #[cfg(feature = "zstd")]
-            Compression::Zstd => Source::Zstd { rest: packed, is_in_frame: false },
-            _ => return Err(BatchError::Codec { codec: codec.code() }),
-        };
-
-        let workspace = WORKSPACES.take().unwrap_or_default();
-        Ok(Self { source, workspace, unread: 0..0, is_from_producer: false, limit, total: 0 })
+        Self::open(codec, packed, limit, false)
     }
 
     /// As [`Decoder::new`], but reads only what Java and librdkafka both can.
@@ -132,9 +128,39 @@ impl<'a> Decoder<'a> {
         packed: &'a [u8],
         limit: usize,
     ) -> Result<Self, BatchError> {
-        let mut decoder = Self::new(codec, packed, limit)?;
-        decoder.is_from_producer = true;
-        Ok(decoder)
+        Self::open(codec, packed, limit, true)
+    }
+
+    fn open(
+        codec: Compression,
+        packed: &'a [u8],
+        limit: usize,
+        is_from_producer: bool,
+    ) -> Result<Self, BatchError> {
+        let source = match codec {
+            #[cfg(feature = "gzip")]
+            Compression::Gzip => {
+                Source::Gzip { rest: packed, position: GzipPosition::BetweenMembers, is_first_member: true }
+            }
+            #[cfg(feature = "snappy")]
+            Compression::Snappy if is_xerial_header(packed) => {
+                Source::Xerial(packed.get(XERIAL_HEADER.len()..).ok_or(BatchError::Decompress)?)
+            }
+            #[cfg(feature = "snappy")]
+            Compression::Snappy => Source::SnappyBlock(packed),
+            #[cfg(feature = "lz4")]
+            Compression::Lz4 => match Lz4Frame::open(packed, is_from_producer) {
+                Some(frame) => Source::Lz4(frame),
+                None if is_from_producer => return Err(BatchError::Decompress),
+                None => Source::Lz4Unportable(Box::new(lz4_flex::frame::FrameDecoder::new(packed))),
+            },
+            #[cfg(feature = "zstd")]
+            Compression::Zstd => Source::Zstd { rest: packed, is_in_frame: false, is_first_frame: true },
+            _ => return Err(BatchError::Codec { codec: codec.code() }),
+        };
+
+        let workspace = WORKSPACES.take().unwrap_or_default();
+        Ok(Self { source, workspace, unread: 0..0, is_from_producer, limit, total: 0 })
     }
 
     /// What is left of the current chunk.
@@ -201,7 +227,9 @@ impl<'a> Decoder<'a> {
         match mem::replace(&mut self.source, Source::Ended) {
             Source::Ended => Ok(0..0),
             #[cfg(feature = "gzip")]
-            Source::Gzip { rest, position } => self.decode_gzip(rest, position),
+            Source::Gzip { rest, position, is_first_member } => {
+                self.decode_gzip(rest, position, is_first_member)
+            }
             #[cfg(feature = "snappy")]
             Source::SnappyBlock(block) => self.decode_snappy(block),
             #[cfg(feature = "snappy")]
@@ -211,15 +239,32 @@ impl<'a> Decoder<'a> {
             #[cfg(feature = "lz4")]
             Source::Lz4Unportable(reader) => self.decode_unportable_lz4(reader),
             #[cfg(feature = "zstd")]
-            Source::Zstd { rest, is_in_frame } => self.decode_zstd(rest, is_in_frame),
+            Source::Zstd { rest, is_in_frame, is_first_frame } => {
+                self.decode_zstd(rest, is_in_frame, is_first_frame)
+            }
             #[cfg(not(feature = "snappy"))]
             Source::SnappyBlock(_) => unreachable!("`new` refuses a codec whose feature is off"),
         }
     }
 
+    /// Ends a stream before bytes that Java ignores, and that a leader refuses.
+    const fn ignore_tail(&self) -> Result<Range<usize>, BatchError> {
+        if self.is_from_producer { Err(BatchError::Decompress) } else { Ok(0..0) }
+    }
+
     #[cfg(feature = "gzip")]
-    fn decode_gzip(&mut self, rest: &'a [u8], position: GzipPosition) -> Result<Range<usize>, BatchError> {
+    fn decode_gzip(
+        &mut self,
+        mut rest: &'a [u8],
+        position: GzipPosition,
+        is_first_member: bool,
+    ) -> Result<Range<usize>, BatchError> {
         use sirocco::inflate::{self, MIN_BUFFER_LEN};
+
+        let is_between_members = matches!(position, GzipPosition::BetweenMembers);
+        if is_between_members && !is_first_member && gzip_header::skip(rest).is_none() {
+            return self.ignore_tail();
+        }
 
         let Workspace { buffer, gzip, .. } = &mut self.workspace;
         let inflater = gzip.get_or_insert_with(|| Box::new(inflate::Decoder::new(sirocco::Format::Gzip)));
@@ -228,30 +273,45 @@ impl<'a> Decoder<'a> {
         let start = match position {
             GzipPosition::BetweenMembers => {
                 inflater.reset();
+                if !self.is_from_producer && gzip_header::has_reserved_flags(rest) {
+                    rest = gzip_header::skip(rest).ok_or(BatchError::Decompress)?;
+                    let _without_output = inflater
+                        .decompress(&gzip_header::PLAIN, buffer, false)
+                        .map_err(|_| BatchError::Decompress)?;
+                }
                 0
             }
             GzipPosition::InMember { end } => end - inflater.make_room(buffer),
         };
 
         let progress = inflater.decompress(rest, buffer, true).map_err(|_| BatchError::Decompress)?;
+        // librdkafka reads only the first member, and reports no error for the records that it misses.
+        if self.is_from_producer && !is_first_member && !progress.output.is_empty() {
+            return Err(BatchError::Decompress);
+        }
+
         let rest = &rest[progress.consumed..];
         let end = start + progress.output.len();
         if !progress.done {
-            self.source = Source::Gzip { rest, position: GzipPosition::InMember { end } };
+            self.source = Source::Gzip { rest, position: GzipPosition::InMember { end }, is_first_member };
         } else if !rest.is_empty() {
-            self.source = Source::Gzip { rest, position: GzipPosition::BetweenMembers };
+            self.source =
+                Source::Gzip { rest, position: GzipPosition::BetweenMembers, is_first_member: false };
         }
         Ok(start..end)
     }
 
     #[cfg(feature = "snappy")]
     fn decode_xerial(&mut self, mut rest: &'a [u8]) -> Result<Range<usize>, BatchError> {
-        // Streams that were concatenated repeat the header between blocks.
-        let chunk = if is_xerial_header(rest) {
+        // Streams that were concatenated repeat the header between blocks, and librdkafka fails on that.
+        let chunk = if is_xerial_header(rest) && !self.is_from_producer {
             rest = rest.get(XERIAL_HEADER.len()..).ok_or(BatchError::Decompress)?;
             0..0
+        } else if rest.len() < XERIAL_LENGTH_BYTES || rest.starts_with(&XERIAL_HEADER[..XERIAL_LENGTH_BYTES])
+        {
+            return self.ignore_tail();
         } else {
-            let length = rest.try_get_u32().map_err(|_| BatchError::Decompress)? as usize;
+            let length = rest.get_u32() as usize;
             self.decode_snappy(rest.split_off(..length).ok_or(BatchError::Decompress)?)?
         };
 
@@ -281,8 +341,6 @@ impl<'a> Decoder<'a> {
                 self.source = Source::Lz4(frame);
                 Ok(0..length)
             }
-            // Java ignores what follows the frame, and librdkafka fails on it.
-            None if self.is_from_producer && !frame.rest.is_empty() => Err(BatchError::Decompress),
             None => Ok(0..0),
         }
     }
@@ -292,10 +350,6 @@ impl<'a> Decoder<'a> {
         &mut self,
         mut reader: Box<lz4_flex::frame::FrameDecoder<&'a [u8]>>,
     ) -> Result<Range<usize>, BatchError> {
-        if self.is_from_producer {
-            return Err(BatchError::Decompress);
-        }
-
         let buffer = room(&mut self.workspace.buffer, STEP_BYTES);
         let length = reader.read(buffer).map_err(|_| BatchError::Decompress)?;
         if length > 0 {
@@ -305,13 +359,23 @@ impl<'a> Decoder<'a> {
     }
 
     #[cfg(feature = "zstd")]
-    fn decode_zstd(&mut self, rest: &'a [u8], is_in_frame: bool) -> Result<Range<usize>, BatchError> {
+    fn decode_zstd(
+        &mut self,
+        rest: &'a [u8],
+        is_in_frame: bool,
+        is_first_frame: bool,
+    ) -> Result<Range<usize>, BatchError> {
         use zstd::zstd_safe::{DCtx, InBuffer, OutBuffer, ResetDirective, get_frame_content_size};
 
         let Workspace { buffer, zstd, .. } = &mut self.workspace;
         let context = zstd.get_or_insert_with(DCtx::create);
         let mut step = STEP_BYTES;
         if !is_in_frame {
+            // zstd checks the window only in steps, as Java reads, and not for a frame that is one chunk.
+            if self.is_from_producer && has_large_zstd_window(rest) {
+                return Err(BatchError::Decompress);
+            }
+
             context.reset(ResetDirective::SessionOnly).map_err(|_| BatchError::Decompress)?;
             if let Ok(Some(size @ 1..=WHOLE_FRAME_BYTES)) = get_frame_content_size(rest) {
                 step = size as usize;
@@ -328,12 +392,12 @@ impl<'a> Decoder<'a> {
         let is_in_frame = wanted > 0;
         let is_cut_short = is_in_frame && input.pos() == 0 && output.pos() == 0;
         if is_cut_short {
-            return Err(BatchError::Decompress);
+            return if is_first_frame { Err(BatchError::Decompress) } else { self.ignore_tail() };
         }
 
         let rest = &rest[input.pos()..];
         if is_in_frame || !rest.is_empty() {
-            self.source = Source::Zstd { rest, is_in_frame };
+            self.source = Source::Zstd { rest, is_in_frame, is_first_frame: is_first_frame && is_in_frame };
         }
         Ok(0..output.pos())
     }
@@ -351,6 +415,13 @@ impl Drop for Decoder<'_> {
 
 fn is_xerial_header(bytes: &[u8]) -> bool {
     bytes.starts_with(&XERIAL_HEADER[..XERIAL_MAGIC])
+}
+
+fn has_large_zstd_window(frame: &[u8]) -> bool {
+    match frame.strip_prefix(&ZSTD_MAGIC) {
+        Some(&[flags, window, ..]) => flags & ZSTD_SINGLE_SEGMENT == 0 && window > ZSTD_WINDOW_DESCRIPTOR_MAX,
+        _ => false,
+    }
 }
 
 #[cfg(test)]
@@ -404,16 +475,10 @@ mod tests {
     }
 
     #[test]
-    fn a_bare_snappy_block_and_joined_streams_are_read_too() {
+    fn a_bare_snappy_block_is_read_too() {
         let bare = snap::raw::Encoder::new().compress_vec(b"librdkafka writes no frame").expect("in memory");
         let read = decompress(Compression::Snappy, &bare.into(), LIMIT).expect("a bare block");
         assert_eq!(&read[..], b"librdkafka writes no frame");
-        let mut joined = compress(Compression::Snappy, None, b"one ".to_vec());
-        joined.extend(compress(Compression::Snappy, None, b"two".to_vec()));
-        assert_eq!(
-            &decompress(Compression::Snappy, &joined.into(), LIMIT).expect("two streams")[..],
-            b"one two"
-        );
     }
 
     fn produced(codec: Compression, packed: &[u8]) -> Result<Vec<u8>, BatchError> {
@@ -450,12 +515,89 @@ mod tests {
     }
 
     #[test]
-    fn joined_members_of_gzip_and_frames_of_zstd_are_read() {
+    fn joined_streams_are_read_from_a_log_and_only_those_of_zstd_from_a_producer() {
         let parts = [vec![1; 2 * STEP_BYTES], vec![2; 5], vec![3; STEP_BYTES]];
-        for codec in [Compression::Gzip, Compression::Zstd] {
-            let joined = parts.clone().map(|part| compress(codec, None, part)).concat();
-            assert!(produced(codec, &joined) == Ok(parts.concat()), "{codec}");
+        let joined = |codec| parts.clone().map(|part| compress(codec, None, part)).concat();
+
+        assert!(produced(Compression::Zstd, &joined(Compression::Zstd)) == Ok(parts.concat()));
+        for codec in [Compression::Gzip, Compression::Snappy] {
+            assert_only_read_from_a_log(codec, joined(codec), &parts.concat());
         }
+    }
+
+    #[track_caller]
+    fn assert_only_read_from_a_log(codec: Compression, packed: Vec<u8>, plain: &[u8]) {
+        assert_eq!(produced(codec, &packed).err(), Some(BatchError::Decompress), "{codec}");
+        assert!(decompress(codec, &packed.into(), LIMIT).is_ok_and(|read| read == plain), "{codec}");
+    }
+
+    #[test]
+    fn a_tail_that_java_ignores_is_ignored_in_a_log() {
+        let plain = b"a line of a log ".repeat(20);
+        let gzip_name_without_end = [0x1f, 0x8b, 8, 8, 0, 0, 0, 0, 0, 0, b'x'];
+        let tails: [(Compression, &[u8]); 7] = [
+            (Compression::Gzip, &[0; 100]),
+            (Compression::Gzip, &gzip_header::PLAIN[..2]),
+            (Compression::Gzip, &gzip_name_without_end),
+            (Compression::Snappy, &[0; 3]),
+            (Compression::Snappy, b"\x82SNAKES\0 and more"),
+            (Compression::Lz4, &[0; 100]),
+            (Compression::Zstd, &ZSTD_MAGIC),
+        ];
+
+        for (codec, tail) in tails {
+            let packed = [&compress(codec, None, plain.clone())[..], tail].concat();
+            assert_only_read_from_a_log(codec, packed, &plain);
+        }
+    }
+
+    #[test]
+    fn a_producers_gzip_has_its_data_in_the_first_member_and_no_reserved_flag() {
+        let codec = Compression::Gzip;
+        let plain = b"a line of a log ".repeat(STEP_BYTES / 8);
+        let [full, empty] = [plain.clone(), Vec::new()].map(|part| compress(codec, None, part));
+
+        assert!(produced(codec, &[&full[..], &empty[..]].concat()).as_ref() == Ok(&plain));
+        assert_only_read_from_a_log(codec, [&empty[..], &full[..]].concat(), &plain);
+
+        let mut header = [&[0x1f, 0x8b, 8, 0xff, 0, 0, 0, 0, 0, 0][..], b"\x02\0xyname\0comment\0"].concat();
+        let crc = crc_fast::crc32_iso_hdlc(&header) as u16;
+        header.extend(crc.to_le_bytes());
+        let body = gzip_header::skip(&full).expect("a header");
+        assert_only_read_from_a_log(codec, [&header[..], body].concat(), &plain);
+    }
+
+    #[test]
+    fn a_producers_lz4_has_no_block_or_end_that_java_and_librdkafka_read_differently() {
+        const STORED: u32 = 1 << 31;
+        let codec = Compression::Lz4;
+        let descriptor = compress(codec, None, b"x".to_vec())[..7].to_vec();
+        let frame = |blocks: &[&[u8]], end_mark: u32| {
+            let blocks =
+                blocks.iter().map(|block| [&(block.len() as u32).to_le_bytes()[..], *block].concat());
+            [descriptor.clone(), blocks.flatten().collect(), end_mark.to_le_bytes().to_vec()].concat()
+        };
+        let literals = b"\x30abc";
+
+        assert_eq!(produced(codec, &frame(&[literals], 0)), Ok(b"abc".to_vec()));
+        assert_only_read_from_a_log(codec, frame(&[literals], STORED), b"abc");
+        assert_only_read_from_a_log(codec, frame(&[b"\0", literals], 0), b"abc");
+        // A literal, a match of four bytes, and one last literal.
+        assert_only_read_from_a_log(codec, frame(&[b"\x10a\x01\0\x10b"], 0), b"aaaaab");
+
+        let mut wrong_checksum = lz4_frame(lz4_flex::frame::FrameInfo::new().content_checksum(true), b"abc");
+        *wrong_checksum.last_mut().expect("a checksum") ^= 1;
+        assert_only_read_from_a_log(codec, wrong_checksum, b"abc");
+    }
+
+    #[test]
+    fn a_producers_zstd_has_no_larger_window_than_java_reads() {
+        // The frame states a size of 3 in four bytes, and has one raw block.
+        let frame =
+            |window: u8| [&ZSTD_MAGIC[..], &[0x80, window, 3, 0, 0, 0, (3 << 3) | 1, 0, 0], b"abc"].concat();
+
+        assert_eq!(produced(Compression::Zstd, &frame(ZSTD_WINDOW_DESCRIPTOR_MAX)), Ok(b"abc".to_vec()));
+        assert_only_read_from_a_log(Compression::Zstd, frame(ZSTD_WINDOW_DESCRIPTOR_MAX + 1), b"abc");
     }
 
     #[test]

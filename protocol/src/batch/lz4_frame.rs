@@ -24,13 +24,16 @@ const CONTENT_CHECKSUM: u8 = 1 << 2;
 const STORED_BLOCK: u32 = 1 << 31;
 /// No block expands by more: each further byte of a match's length adds 255.
 const RATIO_MAX: usize = 255;
+/// A compressed block must end with so many literals, unless it has no match.
+const LAST_LITERALS: usize = 5;
 
 /// A cursor over the blocks of a frame.
 pub(super) struct Lz4Frame<'a> {
     /// What follows the last block that was read.
-    pub rest: &'a [u8],
+    rest: &'a [u8],
     block_bytes_max: usize,
     has_block_checksums: bool,
+    is_from_producer: bool,
     /// The bytes that are still to come, if the frame states its size.
     content_left: Option<u64>,
     content_hasher: Option<XxHash32>,
@@ -38,7 +41,10 @@ pub(super) struct Lz4Frame<'a> {
 
 impl<'a> Lz4Frame<'a> {
     /// `None` unless `packed` begins with a descriptor that Java takes.
-    pub(super) fn open(packed: &'a [u8]) -> Option<Self> {
+    ///
+    /// Java checks neither the content's size nor its checksum, so Kafka stores frames in which they are
+    /// wrong. They are checked only in a frame that `is_from_producer`, because librdkafka would fail on it.
+    pub(super) fn open(packed: &'a [u8], is_from_producer: bool) -> Option<Self> {
         let (checksum_at, checksum) = descriptor_checksum(packed)?;
         let (head, mut rest) = packed.split_at_checked(checksum_at)?;
         let [flags, block_size, ref content_size @ ..] = *head.strip_prefix(&MAGIC)? else { return None };
@@ -57,12 +63,14 @@ impl<'a> Lz4Frame<'a> {
         };
         // To liblz4, a size of 0 is an unknown one.
         let content_left = content_size.try_into().ok().map(u64::from_le_bytes).filter(|size| *size > 0);
+        let checks_content = is_from_producer && flags & CONTENT_CHECKSUM != 0;
         Some(Self {
             rest,
             block_bytes_max,
             has_block_checksums: flags & BLOCK_CHECKSUMS != 0,
-            content_left,
-            content_hasher: (flags & CONTENT_CHECKSUM != 0).then(|| XxHash32::with_seed(0)),
+            is_from_producer,
+            content_left: content_left.filter(|_| is_from_producer),
+            content_hasher: checks_content.then(|| XxHash32::with_seed(0)),
         })
     }
 
@@ -74,7 +82,9 @@ impl<'a> Lz4Frame<'a> {
         let stated = self.take_u32()?;
         let packed_len = (stated & !STORED_BLOCK) as usize;
         if packed_len == 0 {
-            self.check_content()?;
+            if self.is_from_producer {
+                self.check_end(stated)?;
+            }
             return Ok(None);
         }
         if packed_len > self.block_bytes_max {
@@ -93,6 +103,9 @@ impl<'a> Lz4Frame<'a> {
             room[..packed_len].copy_from_slice(block);
             packed_len
         };
+        if self.is_from_producer && !is_portable_block(block, &room[..length]) {
+            return Err(BatchError::Decompress);
+        }
 
         if let Some(left) = &mut self.content_left {
             *left = left.checked_sub(length as u64).ok_or(BatchError::Decompress)?;
@@ -103,8 +116,10 @@ impl<'a> Lz4Frame<'a> {
         Ok(Some(length))
     }
 
-    fn check_content(&mut self) -> Result<(), BatchError> {
-        if self.content_left.is_some_and(|left| left > 0) {
+    /// Checks the end of a producer's frame, which Java reads more leniently than librdkafka.
+    fn check_end(&mut self, end_mark: u32) -> Result<(), BatchError> {
+        // To librdkafka, an end mark with the bit of a stored block is an empty block.
+        if end_mark != 0 || self.content_left.is_some_and(|left| left > 0) {
             return Err(BatchError::Decompress);
         }
         if let Some(hasher) = self.content_hasher.take()
@@ -112,12 +127,18 @@ impl<'a> Lz4Frame<'a> {
         {
             return Err(BatchError::Decompress);
         }
-        Ok(())
+        if self.rest.is_empty() { Ok(()) } else { Err(BatchError::Decompress) }
     }
 
     fn take_u32(&mut self) -> Result<u32, BatchError> {
         self.rest.try_get_u32_le().map_err(|_| BatchError::Decompress)
     }
+}
+
+/// Whether Java and librdkafka read a `block` that lz4_flex has decompressed to `plain`. Java fails on an
+/// empty block, and liblz4 on one with too few last literals. Those are the same bytes in both forms.
+fn is_portable_block(block: &[u8], plain: &[u8]) -> bool {
+    !plain.is_empty() && block.ends_with(&plain[plain.len().saturating_sub(LAST_LITERALS)..])
 }
 
 /// Where the checksum of a frame's descriptor belongs, and its right value.

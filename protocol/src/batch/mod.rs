@@ -13,7 +13,7 @@
 //! | `rewrite` | a stored batch with fewer records |
 //! | `legacy` | message formats 0 and 1 |
 //! | `codec`, `decoder` | compressing and decompressing with the four codecs |
-//! | `lz4_frame` | the frame around LZ4's blocks |
+//! | `gzip_header`, `lz4_frame` | the header of gzip's members; the frame around LZ4's blocks |
 //! | `spares` | the codecs' memory between batches |
 //! | `error` | why a batch is corrupt or invalid |
 //!
@@ -25,6 +25,7 @@ mod codec;
 mod crc;
 mod decoder;
 mod error;
+mod gzip_header;
 mod header;
 pub(crate) mod legacy;
 mod lz4_frame;

@@ -138,6 +138,20 @@ impl Records {
         if remaining < 0 { 0 } else { remaining }
     }
 
+    /// Finds the error that the iterator would end with, without making any record.
+    ///
+    /// # Errors
+    /// `Record`.
+    pub fn check(&self) -> Result<(), BatchError> {
+        let mut rest = &self.data[self.position..];
+        for index in self.index..self.count {
+            skip_record(&mut rest).ok_or(BatchError::Record { index })?;
+        }
+
+        let leftover = !rest.is_empty() && self.index <= self.count;
+        if leftover { Err(BatchError::Record { index: self.count }) } else { Ok(()) }
+    }
+
     fn fail(&mut self) -> BatchError {
         let index = self.index;
         self.index = 0;
@@ -190,14 +204,65 @@ impl Records {
     }
 
     fn take_bytes(&self, fields: &mut &[u8]) -> Option<Option<Bytes>> {
-        let length = varint::take_i32(fields)?;
-        if length < 0 {
-            // Null is -1, but the Java client accepts any negative length, and so must a reader of logs.
-            return Some(None);
-        }
+        Some(take_nullable(fields)?.map(|bytes| self.data.slice_ref(bytes)))
+    }
+}
 
-        let (bytes, rest) = fields.split_at_checked(length as usize)?;
-        *fields = rest;
-        Some(Some(self.data.slice_ref(bytes)))
+/// Takes a length and so many bytes.
+#[inline]
+fn take_nullable<'a>(fields: &mut &'a [u8]) -> Option<Option<&'a [u8]>> {
+    let length = varint::take_i32(fields)?;
+    if length < 0 {
+        // Null is -1, but the Java client accepts any negative length, and so must a reader of logs.
+        return Some(None);
+    }
+
+    fields.split_off(..length as usize).map(Some)
+}
+
+/// Passes over a record; `None` where [`Records`] fails.
+fn skip_record(rest: &mut &[u8]) -> Option<()> {
+    let (_attributes, mut fields) = take_nullable(rest)??.split_first()?;
+    let _timestamp_delta = varint::take(&mut fields)?;
+    let _offset_delta = varint::take_i32(&mut fields)?;
+    let _key = take_nullable(&mut fields)?;
+    let _value = take_nullable(&mut fields)?;
+
+    for _ in 0..u32::try_from(varint::take_i32(&mut fields)?).ok()? {
+        let _name = take_nullable(&mut fields)??;
+        let _value = take_nullable(&mut fields)?;
+    }
+    fields.is_empty().then_some(())
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::batch::{BatchBuilder, BatchOptions, RecordView};
+
+    proptest! {
+        #[test]
+        fn the_check_finds_what_the_iterator_does(
+            changes in prop::collection::vec((0..36_usize, 0..20_u8), 0..3), count in -1..5,
+        ) {
+            let mut builder = BatchBuilder::new(BatchOptions::default());
+            let headers = &[RecordHeader { key: "h".into(), value: None }];
+            for _ in 0..3 {
+                let timestamp = Timestamp::NONE;
+                builder.push(&RecordView { timestamp, key: Some(b"k"), value: Some(b"v"), headers });
+            }
+
+            let mut batch = builder.build();
+            let mut plain = batch.payload.to_vec();
+            changes.into_iter().for_each(|(at, byte)| plain[at] = byte);
+            batch.payload = plain.into();
+            batch.header.record_count = count;
+
+            let mut all = records(&batch).expect("no codec");
+            let checked = all.check();
+            prop_assert_eq!(checked, all.try_for_each(|record| record.map(drop)));
+        }
     }
 }

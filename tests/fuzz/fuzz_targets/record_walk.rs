@@ -29,13 +29,14 @@ fn read_all(decoder: impl Read) -> io::Result<Vec<u8>> {
     Ok(plain)
 }
 
-/// If we decompress `gzip`, flate2 must get the same bytes. Returns whether we do.
+/// If we and flate2 decompress `gzip`, both must get the same bytes. Returns whether both do. Like Java, we
+/// also read a stream with a tail or with reserved flags.
 fn assert_flate2_agrees(gzip: &[u8]) -> bool {
     let Ok(ours) = batch::decompress(Compression::Gzip, &Bytes::copy_from_slice(gzip), LIMIT) else {
         return false;
     };
 
-    let theirs = read_all(MultiGzDecoder::new(gzip)).expect("flate2 reads what we read");
+    let Ok(theirs) = read_all(MultiGzDecoder::new(gzip)) else { return false };
     assert!(ours == theirs, "flate2 reads other bytes");
     true
 }

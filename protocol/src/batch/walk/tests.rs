@@ -98,7 +98,7 @@ proptest! {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(1000))]
 
-    /// Each joined stream of snappy is a chunk of its own.
+    /// Each frame of zstd is a chunk of its own.
     #[test]
     fn what_passes_can_be_consumed_wherever_its_chunks_end(
         shapes in shapes(9),
@@ -110,8 +110,9 @@ proptest! {
             *at.get_mut(&mut plain) = *byte;
         }
         let count = shapes.len() as i32;
-        let chunks = plain.chunks(chunk_len).flat_map(|chunk| compress(Compression::Snappy, None, chunk.to_vec()));
-        let chunked = walked(with_payload(Compression::Snappy, chunks.collect(), count), &RULES);
+        let chunks =
+            plain.chunks(chunk_len).flat_map(|chunk| compress(Compression::Zstd, None, chunk.to_vec()));
+        let chunked = walked(with_payload(Compression::Zstd, chunks.collect(), count), &RULES);
         let whole = walked(with_payload(Compression::None, plain, count), &RULES);
 
         let greatest_time = |batch: &Batch| batch.header.max_timestamp;
