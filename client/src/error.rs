@@ -66,13 +66,23 @@ pub enum ClientError {
         message: Option<String>,
     },
     /// The broker has put a request off, because the client is over a quota. The client's own retries wait
-    /// for it, however long that takes.
+    /// for it, however long that takes, except that a fetch may end in [`QuotaTooLow`](Self::QuotaTooLow).
     #[error("{address} throttles this client for {} ms, because it is over a quota", throttle_time.as_millis())]
     Throttled {
         /// The broker's `host:port`.
         address: String,
         /// How long to wait before the next attempt.
         throttle_time: Duration,
+    },
+    /// The broker has discarded even the smallest fetch because of a quota, as Apache Kafka does, for the
+    /// request timeout and at least 30 s.
+    #[error(
+        "{address} throttles even a fetch of one batch: raise the quota consumer_byte_rate, or read as a user and \
+         a client id that others don't share"
+    )]
+    QuotaTooLow {
+        /// The broker's `host:port`.
+        address: String,
     },
     /// The broker supports no version of this request that the client does.
     #[error("the broker at {address} does not serve {api} in a version that this client speaks")]
@@ -259,6 +269,7 @@ impl ClientError {
             | Self::Timeout { .. }
             | Self::Unreachable { .. }
             | Self::Throttled { .. }
+            | Self::QuotaTooLow { .. }
             | Self::NoLeader { .. } => true,
             Self::Refused { code, .. } => code.retriable(),
             _ => false,

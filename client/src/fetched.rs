@@ -6,7 +6,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use loggos_protocol::batch::{Batch, Marker, Record, Records, records, split_any_format};
+use loggos_protocol::batch::{Batch, BatchError, Marker, Record, Records, records, split_any_format};
 use loggos_protocol::ids::{LeaderEpoch, Offset, ProducerId};
 use loggos_protocol::kafka::messages::fetch_response::{AbortedTransaction, PartitionData};
 
@@ -19,6 +19,9 @@ use crate::error::ClientError;
 pub struct FetchedRaw {
     /// The visible batches that have records. The first may begin before the fetch offset.
     pub batches: Vec<Batch>,
+    /// The base offsets of those `batches` whose checksum is wrong. Only a `PartitionReader` returns any.
+    #[doc(hidden)]
+    pub corrupt: Vec<(Offset, BatchError)>,
     /// The offsets of transaction markers and aborted batches, in order.
     pub hidden: Vec<Range<Offset>>,
     /// Whether offsets before `next` have no record at all, as after compaction.
@@ -34,23 +37,34 @@ pub struct FetchedRaw {
 }
 
 impl FetchedRaw {
-    pub(crate) fn of(mut fetched: FetchedBatches) -> Result<Self, ClientError> {
+    pub(crate) fn of(fetched: FetchedBatches) -> Result<Self, ClientError> {
+        let raw = Self::with_corrupt(fetched);
+        match raw.corrupt.first() {
+            Some(&(_, error)) => Err(error.into()),
+            None => Ok(raw),
+        }
+    }
+
+    /// As [`of`](Self::of), but a corrupt batch is listed, and counts as visible whatever its header says.
+    pub(crate) fn with_corrupt(mut fetched: FetchedBatches) -> Self {
         let mut batches = Vec::new();
+        let mut corrupt = Vec::new();
         let mut hidden = Vec::new();
         let mut has_gaps = false;
         let mut epoch_ends: Vec<(LeaderEpoch, Offset)> = Vec::new();
         let mut end = fetched.from;
         for batch in fetched.batches {
-            if fetched.check_crcs {
-                batch.check_crc()?;
-            }
+            let crc_error = if fetched.check_crcs { batch.check_crc().err() } else { None };
 
             let header = batch.header;
             has_gaps |= header.base_offset > end || header.is_sparse();
             end = header.next_offset();
             epoch_ends.pop_if(|(epoch, _)| *epoch == header.leader_epoch);
             epoch_ends.push((header.leader_epoch, end));
-            if fetched.aborted.hides(&batch) {
+            if let Some(error) = crc_error {
+                corrupt.push((header.base_offset, error));
+                batches.push(batch);
+            } else if fetched.aborted.hides(&batch) {
                 hidden.push(header.base_offset..end);
             } else if header.record_count > 0 {
                 batches.push(batch);
@@ -59,7 +73,16 @@ impl FetchedRaw {
 
         let readable_end = fetched.high_watermark;
         let high_watermark = fetched.uncommitted_end;
-        Ok(Self { batches, hidden, has_gaps, epoch_ends, next: fetched.next, readable_end, high_watermark })
+        Self {
+            batches,
+            corrupt,
+            hidden,
+            has_gaps,
+            epoch_ends,
+            next: fetched.next,
+            readable_end,
+            high_watermark,
+        }
     }
 
     /// Decodes the records from `offset` on.

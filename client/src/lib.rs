@@ -32,6 +32,7 @@ mod epoch_history;
 pub mod error;
 mod error_text;
 mod failover;
+mod fetch_size;
 mod fetched;
 pub mod group_admin;
 #[cfg(feature = "registry")]

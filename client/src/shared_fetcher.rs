@@ -67,7 +67,7 @@ pub struct PartitionReader {
 
 impl PartitionReader {
     /// Waits for the next batches. Retriable errors are retried for ever; see [`failure`](Self::failure).
-    /// Cancel-safe.
+    /// The caller must not decode the batches that the result lists as `corrupt`. Cancel-safe.
     ///
     /// # Errors
     /// `OffsetOutOfRange`, `Diverged`, `INCONSISTENT_TOPIC_ID` for a recreated topic, or another permanent
@@ -78,7 +78,7 @@ impl PartitionReader {
             if chunk.generation == self.cursor.progress().generation
                 && let Some(batches) = chunk.content?
             {
-                return FetchedRaw::of(batches);
+                return Ok(FetchedRaw::with_corrupt(batches));
             }
         }
     }

@@ -23,6 +23,7 @@ use crate::config::{ConsumerConfig, Isolation};
 use crate::connection::Connection;
 use crate::deadline::deadline_after;
 use crate::error::ClientError;
+use crate::fetch_size::FetchSize;
 use crate::fetched::FetchedBatches;
 pub use crate::fetched::FetchedRaw;
 use crate::metadata::{LeaderHint, Metadata};
@@ -183,21 +184,28 @@ impl SimpleConsumer {
     ) -> Result<FetchedBatches, ClientError> {
         let partition = &from.partition;
         let timeout = self.cluster.config().request_timeout.saturating_add(max_wait);
-        self.retry("fetching records", partition)
-            .within(timeout)
-            .run(|| async {
+        let mut retry = self.retry("fetching records", partition).within(timeout);
+        let mut size = FetchSize::default();
+        loop {
+            let attempt = async {
                 let leader = self.cluster.leader(partition).await?;
-                let mut fetched = self.fetch_once(leader, std::slice::from_ref(from), max_wait).await?;
+                let mut fetched =
+                    self.fetch_once(leader, std::slice::from_ref(from), max_wait, &mut size).await?;
                 match fetched.pop() {
                     Some((_, outcome)) => outcome,
                     None => Err(missing(partition)),
                 }
-            })
-            .await
+            };
+            let error = match retry.attempt(attempt).await {
+                Ok(batches) => return Ok(batches),
+                Err(error) => error,
+            };
+            retry.failed(error).await?;
+        }
     }
 
     /// One request to one broker for several partitions, each with its own outcome. It is repeated only if
-    /// the broker throttles it.
+    /// the broker throttles it, and then asks for less.
     ///
     /// # Errors
     /// An error of the whole request.
@@ -232,8 +240,15 @@ impl SimpleConsumer {
         max_wait: Duration,
     ) -> Result<Vec<(TopicPartition, Result<FetchedBatches, ClientError>)>, ClientError> {
         // The connection's timeout limits each attempt. It counts silence, so it spares a slow transfer.
-        let retry = self.cluster.retry("fetching records").when(|_| false).within(Duration::MAX);
-        retry.run(|| self.fetch_once(broker, partitions, max_wait)).await
+        let mut retry = self.cluster.retry("fetching records").when(|_| false).within(Duration::MAX);
+        let mut size = FetchSize::default();
+        loop {
+            let error = match self.fetch_once(broker, partitions, max_wait, &mut size).await {
+                Ok(outcomes) => return Ok(outcomes),
+                Err(error) => error,
+            };
+            retry.failed(error).await?;
+        }
     }
 
     #[boxed]
@@ -242,15 +257,21 @@ impl SimpleConsumer {
         broker: BrokerId,
         partitions: &[FetchFrom],
         max_wait: Duration,
+        size: &mut FetchSize,
     ) -> Result<Vec<(TopicPartition, Result<FetchedBatches, ClientError>)>, ClientError> {
         let connection = self.cluster.connection(broker, Lane::Fetch).await?;
         let version = connection.agreed::<FetchRequest>()?;
-        let request = self.fetch_request(partitions, version, max_wait);
+        let request = self.fetch_request(partitions, version, max_wait, size);
         let named = || partitions.iter().map(|from| &from.partition).collect();
         let response = self.send_fetch(broker, &connection, &request, version, &named).await?;
         check(response.error_code, "fetching")?;
-        // Apache Kafka leaves all partitions out of a throttled response.
-        if response.throttle_time_ms > 0 && response.responses.is_empty() {
+
+        if is_discarded(&response) {
+            let partition_bytes = partitions.iter().map(|from| from.max_bytes).fold(0, usize::saturating_add);
+            size.note_discarded(self.config.max_bytes.min(partition_bytes), Instant::now());
+            if size.is_starved(self.cluster.config().request_timeout) {
+                return Err(connection.quota_too_low());
+            }
             return Err(connection.throttled());
         }
 
@@ -311,7 +332,13 @@ impl SimpleConsumer {
         self.cluster.response_unless_replaced(connection, pending, max_wait, topics, leads_some).await
     }
 
-    fn fetch_request(&self, partitions: &[FetchFrom], version: i16, max_wait: Duration) -> FetchRequest {
+    fn fetch_request(
+        &self,
+        partitions: &[FetchFrom],
+        version: i16,
+        max_wait: Duration,
+        size: &FetchSize,
+    ) -> FetchRequest {
         let known = self.cluster.known();
         let entries = partitions.iter().map(|FetchFrom { partition, offset, last_epoch, max_bytes }| {
             let metadata = known.topics.get(&partition.topic);
@@ -332,16 +359,16 @@ impl SimpleConsumer {
         });
 
         let topic = |name, partitions| FetchTopic::default().with_topic(name).with_partitions(partitions);
-        self.empty_fetch(max_wait).with_topics(by_topic(entries, topic))
+        self.empty_fetch(max_wait, size).with_topics(by_topic(entries, topic))
     }
 
     /// A request without partitions, and outside a fetch session.
-    pub(crate) fn empty_fetch(&self, max_wait: Duration) -> FetchRequest {
+    pub(crate) fn empty_fetch(&self, max_wait: Duration, size: &FetchSize) -> FetchRequest {
         FetchRequest::default()
             .with_replica_id(messages::BrokerId(-1))
             .with_max_wait_ms(millis(max_wait))
-            .with_min_bytes(clamp(self.config.min_bytes))
-            .with_max_bytes(clamp(self.config.max_bytes))
+            .with_min_bytes(clamp(size.cap(self.config.min_bytes)))
+            .with_max_bytes(clamp(size.cap(self.config.max_bytes)))
             .with_isolation_level(i8::from(self.config.isolation == Isolation::ReadCommitted))
             .with_session_id(0)
             .with_session_epoch(-1)
@@ -540,6 +567,11 @@ pub(crate) const fn leader_hint<'a>(topic: &'a str, data: &PartitionData) -> Lea
         leader: leader.leader_id.0,
         epoch: leader.leader_epoch,
     }
+}
+
+/// Whether a response has a throttle time instead of partitions. In a fetch session it may just have no news.
+pub(crate) const fn is_discarded(response: &FetchResponse) -> bool {
+    response.throttle_time_ms > 0 && response.responses.is_empty()
 }
 
 fn missing(partition: &TopicPartition) -> ClientError {

@@ -45,7 +45,11 @@ impl Warnings {
         let Some(cause) = self.0.iter_mut().find(|cause| cause.key == key) else { return false };
         cause.last = now;
 
-        let has_waited = matches!(error, ClientError::Timeout { after, .. } if *after >= GRACE);
+        let has_waited = match error {
+            ClientError::Timeout { after, .. } => *after >= GRACE,
+            ClientError::QuotaTooLow { .. } => true,
+            _ => false,
+        };
         let may_pass = error.retriable() || error.code() == Some(ErrorCode::CONCURRENT_TRANSACTIONS);
         let is_due = !may_pass || has_waited || now - cause.first >= GRACE;
         if !is_due || cause.is_reported {

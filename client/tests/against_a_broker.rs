@@ -264,6 +264,21 @@ async fn a_range_skips_deleted_records_and_ends_with_the_range_or_the_partition(
 }
 
 #[tokio::test]
+async fn readers_ask_for_less_while_a_quota_discards_their_responses() {
+    let stub = Stub::start(1).await;
+    let value = 7u64.to_be_bytes().to_vec();
+    producer(&stub, ProducerConfig::default()).send_one(TOPIC, Message::of(value)).await.expect("written");
+    stub.faults.fetch_quota.store(10_000, Ordering::SeqCst);
+
+    assert_eq!(read_all(&stub, 1, 1).await, [[7]]);
+
+    let consumer = consumer(&stub);
+    let partition = members::partition(0);
+    let fetched = timeout(DEADLINE, consumer.fetch(&partition, Offset::ZERO, 1 << 20, Duration::ZERO)).await;
+    assert_eq!(fetched.expect("in time").expect("records").records.len(), 1);
+}
+
+#[tokio::test]
 async fn a_reader_decompresses_a_response_over_several_polls() {
     let (stub, compression) = (Stub::start(1).await, loggos_client::Compression::Zstd);
     let producer = producer(&stub, ProducerConfig { compression, ..ProducerConfig::default() });

@@ -66,6 +66,8 @@ pub struct Faults {
     pub late_ms: AtomicU64,
     /// Rejects larger batches with MESSAGE_TOO_LARGE, unless this is 0.
     pub batch_limit: AtomicUsize,
+    /// Discards the response to a Fetch that asks for more bytes, as Kafka's quota does, unless this is 0.
+    pub fetch_quota: AtomicUsize,
 }
 
 fn fires(fault: &AtomicUsize) -> bool {
@@ -283,6 +285,11 @@ impl Stub {
     }
 
     fn fetch(&self, request: &FetchRequest) -> FetchResponse {
+        let quota = self.faults.fetch_quota.load(Ordering::SeqCst);
+        if quota > 0 && request.max_bytes as usize > quota {
+            return FetchResponse::default().with_throttle_time_ms(1);
+        }
+
         let logs = self.logs.lock();
         let topics = request.topics.iter().map(|topic| {
             let partitions = topic.partitions.iter().map(|requested| {

@@ -7,13 +7,14 @@ use loggos_protocol::ids::{BrokerId, LeaderEpoch, PartitionId, TopicId, TopicPar
 use loggos_protocol::kafka::messages::fetch_response::PartitionData;
 use loggos_protocol::kafka::messages::{FetchRequest, FetchResponse};
 use loggos_protocol::kafka::{ApiKey, ErrorCode};
+use tokio::time::Instant;
 
 use super::cursor::Outcome;
 use super::session::{Entry, Session, TOPIC_ID_VERSION};
 use crate::cluster::Lane;
 use crate::consumer::planted::Bug;
 use crate::error::ClientError;
-use crate::simple::{EPOCH_VERSION, SimpleConsumer, clamp, leader_hint};
+use crate::simple::{EPOCH_VERSION, SimpleConsumer, clamp, is_discarded, leader_hint};
 use crate::wire::check;
 
 pub type Outcomes = Vec<(TopicPartition, Entry, Result<Outcome, ClientError>)>;
@@ -35,11 +36,9 @@ pub async fn fetch(
         && !Bug::FetchOmitsTopicId.is_planted();
     let version = if by_id { TOPIC_ID_VERSION } else { connection.agreed::<FetchRequest>()? };
 
-    let request = session.request(
-        consumer.empty_fetch(max_wait),
-        version,
-        clamp(consumer.config().partition_max_bytes),
-    );
+    let config = consumer.config();
+    let request = consumer.empty_fetch(max_wait, &session.size);
+    let request = session.request(request, version, clamp(config.partition_max_bytes));
     let partitions = || session.entries().keys().collect();
     let mut response = consumer.send_fetch(broker, &connection, &request, version, &partitions).await?;
 
@@ -54,6 +53,22 @@ pub async fn fetch(
     }
     check(response.error_code, "fetching")?;
     session.accepted(&request, response.session_id);
+
+    if is_discarded(&response) {
+        let partition_bytes = config.partition_max_bytes.saturating_mul(session.entries().len());
+        session.size.note_discarded(config.max_bytes.min(partition_bytes), Instant::now());
+        if !session.size.is_starved(consumer.cluster().config().request_timeout) {
+            return Ok(Vec::new());
+        }
+        if request.session_epoch == 0 {
+            return Err(connection.quota_too_low());
+        }
+
+        // The partitions may only be idle. A response to a full request has them all, unless it is discarded.
+        session.reset();
+        return Ok(Vec::new());
+    }
+    session.size.note_served();
 
     if is_strict {
         copy_small_parts(&mut response);

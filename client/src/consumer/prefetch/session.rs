@@ -9,6 +9,7 @@ use loggos_protocol::kafka::messages::fetch_request::{FetchPartition, FetchTopic
 use loggos_protocol::kafka::messages::fetch_response::FetchableTopicResponse;
 
 use super::progress::Position;
+use crate::fetch_size::FetchSize;
 use crate::simple::EPOCH_VERSION;
 use crate::wire::wire_name;
 
@@ -26,6 +27,7 @@ pub struct Entry {
 
 #[derive(Debug, Default)]
 pub struct Session {
+    pub(super) size: FetchSize,
     id: i32,
     /// 0 makes the next request a full one.
     epoch: i32,

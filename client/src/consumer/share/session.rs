@@ -21,7 +21,9 @@ use crate::cluster::Lane;
 use crate::connection::Connection;
 use crate::consumer::received::Received;
 use crate::error::ClientError;
+use crate::fetch_size::FetchSize;
 use crate::metadata::Metadata;
+use crate::simple::clamp;
 use crate::wire::{check_with, millis};
 
 const OPEN_EPOCH: i32 = 0;
@@ -51,6 +53,7 @@ pub struct Session {
     lock_duration: Duration,
     /// The acknowledgements or renewals of the request in flight.
     sent: AcksByPartition,
+    fetch_size: FetchSize,
 }
 
 impl Session {
@@ -58,8 +61,17 @@ impl Session {
         let partitions = BTreeSet::new();
         let sent = AcksByPartition::new();
         let lock_duration = DEFAULT_LOCK;
-        let mut session =
-            Self { shared, broker, connection: None, epoch: OPEN_EPOCH, partitions, lock_duration, sent };
+        let fetch_size = FetchSize::default();
+        let mut session = Self {
+            shared,
+            broker,
+            connection: None,
+            epoch: OPEN_EPOCH,
+            partitions,
+            lock_duration,
+            sent,
+            fetch_size,
+        };
 
         loop {
             let step = session.next_step().await;
@@ -326,7 +338,7 @@ impl Session {
             .with_member_id(Some(self.shared.member.clone()))
             .with_share_session_epoch(self.epoch)
             .with_min_bytes(1)
-            .with_max_bytes(i32::try_from(self.shared.config.max_bytes).unwrap_or(i32::MAX))
+            .with_max_bytes(clamp(self.fetch_size.cap(self.shared.config.max_bytes as usize)))
             .with_share_acquire_mode(self.shared.config.acquire_mode as i8)
             .with_topics(by_topic_id(partitions, |id, partitions| {
                 fetch::FetchTopic::default().with_topic_id(id).with_partitions(partitions)
@@ -351,6 +363,11 @@ impl Session {
         check_with(response.error_code, response.error_message, what)?;
         self.partitions = wanted;
         self.note_lock_duration(response.acquisition_lock_timeout_ms);
+        if response.throttle_time_ms > 0 && response.responses.is_empty() {
+            self.note_discarded();
+        } else {
+            self.fetch_size.note_served();
+        }
 
         let mut has_records = false;
         let mut has_errors = false;
@@ -369,6 +386,19 @@ impl Session {
             sleep(self.shared.config.cluster.retry_backoff).await;
         }
         Ok(())
+    }
+
+    /// Asks for less from now on. A quota that is too low is only a warning, because an error would end the
+    /// session, and so release the records that the application is working on.
+    fn note_discarded(&mut self) {
+        let cluster = &self.shared.cluster;
+        self.fetch_size.note_discarded(self.shared.config.max_bytes as usize, tokio::time::Instant::now());
+
+        if self.fetch_size.is_starved(cluster.config().request_timeout)
+            && let Some(connection) = &self.connection
+        {
+            cluster.warn("fetching for a share group", &connection.quota_too_low());
+        }
     }
 
     fn receive(&mut self, key: PartitionKey, data: PartitionData) {
