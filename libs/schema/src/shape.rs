@@ -10,6 +10,8 @@ pub enum Shape {
     Int,
     /// Protobuf's `uint64` and `fixed64`.
     Unsigned,
+    /// Protobuf's `uint32` and `fixed32`, which fit wherever an `Int` or an `Unsigned` does.
+    Unsigned32,
     /// Takes every kind of number.
     Float,
     /// Also enums.

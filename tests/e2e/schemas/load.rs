@@ -111,7 +111,11 @@ mod with_peers {
         dir.run(
             &load("orders --to lake"),
             0,
-            &["8 records in 3 files; 3 could not be decoded", "union_by_name", "value.price__2"],
+            &[
+                "8 records in 3 files; 3 could not be decoded",
+                "union_by_name",
+                "value.price__2 succeeds value.price:",
+            ],
         );
 
         let protobuf = Writer::new(&site, "p", Format::Protobuf, PROTOBUF);
@@ -159,6 +163,23 @@ mod with_peers {
 }
 
 #[tokio::test]
+async fn a_load_fails_if_it_decodes_no_value_but_not_for_ambiguous_ones() {
+    let (site, dir) = (Site::open(&[]), Scratch::new());
+    let stranger = Writer::order(&site, "other-value", r#"{"name":"id","type":"int"}"#);
+    send(&site, "unknown", [Message::of(vec![0, 0, 0, 0, 9, 2]), Message { value: None, ..Message::of("") }])
+        .await;
+    send(&site, "copied", [stranger.message(r#"{"id":1}"#), Message::of("text")]).await;
+
+    for format in ["parquet", "jsonl"] {
+        let bootstrap = site.server.bootstrap();
+        let load =
+            |topic| format!("load {topic} --to {format} --format {format} --decode --bootstrap {bootstrap}");
+        dir.run(&load("unknown"), 1, &["2 records in 1 files", "no value could be decoded"]);
+        dir.run(&load("copied"), 0, &["1 could not be decoded", "1 have an ambiguous schema id"]);
+    }
+}
+
+#[tokio::test]
 async fn alternating_versions_fill_files_and_a_recovery_writes_the_same_file() {
     let (site, dir) = (Site::open(&[]), Scratch::new());
     let load =
@@ -185,7 +206,7 @@ async fn alternating_versions_fill_files_and_a_recovery_writes_the_same_file() {
     // Meanwhile another partition has added a column.
     dir.ok(&format!("topic alter t --partitions 2 --bootstrap {}", site.server.bootstrap()));
     dir.produce(&format!("t --partition 1 -k key --bootstrap {}", site.server.bootstrap()), "x");
-    dir.run(&load, 0, &["1 records in 1 files"]);
+    dir.run(&load, 1, &["1 records in 1 files", "no value could be decoded"]);
     kill();
     dir.run(&load, 0, &["100 records in 1 files"]);
     assert!(fs::read(&file).expect("written again") == written);

@@ -16,6 +16,7 @@ mod load_and_mirror;
 mod load_layouts;
 #[cfg(target_os = "linux")]
 mod load_memory;
+mod load_odd_batches;
 #[cfg(feature = "librdkafka-tests")]
 mod mirror;
 mod mirror_changes;

@@ -6,7 +6,7 @@ use loggos_runtime::telemetry;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
-use crate::column_tree::{self, Tree};
+use crate::column_tree::{self, AddedColumn, Tree};
 use crate::error::LoadError;
 use crate::layout::TextColumns;
 use crate::manifest::Subject;
@@ -57,12 +57,24 @@ pub async fn grow(root: &Root, subject: &Subject, needed: &column_tree::Root) ->
     let stored = update(root, &subject.topic, subject.layout.text.unwrap_or_default(), change).await?;
 
     if !added.is_empty() {
-        telemetry::complain(&format!(
-            "new columns: {}; readers drop them unless DuckDB gets union_by_name=true, or pyarrow the newest schema",
-            added.join(", ")
-        ));
+        report(&added);
     }
     Ok(stored.columns.unwrap_or_default())
+}
+
+fn report(added: &[AddedColumn]) {
+    telemetry::complain(&format!(
+        "new columns: {}; readers drop them unless DuckDB gets union_by_name=true, or pyarrow the newest schema",
+        Vec::from_iter(added.iter().map(|column| column.name.as_str())).join(", ")
+    ));
+
+    for AddedColumn { name, predecessor } in added {
+        if let Some(predecessor) = predecessor {
+            telemetry::complain(&format!(
+                "{name} succeeds {predecessor}: a query of {predecessor} alone misses the data of the new column"
+            ));
+        }
+    }
 }
 
 fn parse(dir: &str, bytes: &[u8]) -> Result<Stored, LoadError> {

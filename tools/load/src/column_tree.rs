@@ -134,20 +134,49 @@ impl Tree {
         (tree, plans)
     }
 
-    /// The dotted names of the columns that this version has added.
-    pub fn added(&self) -> Vec<String> {
-        fn walk(columns: &[Column], version: u64) -> Vec<String> {
-            let names =
-                |column: &Column| match column.sources.first().is_some_and(|(_, since)| *since == version) {
-                    true => vec![column.name.clone()],
-                    false => {
-                        let inner = walk(column.kind.members(), version);
-                        inner.iter().map(|inner| format!("{}.{inner}", column.name)).collect()
-                    }
-                };
-            columns.iter().flat_map(names).collect()
-        }
-        self.parts.iter().flat_map(|columns| walk(columns, self.version)).collect()
+    /// The columns that this version has added.
+    pub fn added(&self) -> Vec<AddedColumn> {
+        self.parts.iter().flat_map(|columns| added_in(columns, self.version, "")).collect()
+    }
+}
+
+/// A new column. The names are dotted paths.
+#[derive(Debug)]
+pub struct AddedColumn {
+    pub name: String,
+    /// The older column in which a query would look for its data.
+    pub predecessor: Option<String>,
+}
+
+fn added_in(columns: &[Column], version: u64, prefix: &str) -> Vec<AddedColumn> {
+    let path = |column: &Column| format!("{prefix}{}", column.name);
+    // Columns are appended, so the new ones are the last.
+    let (older, newer) = columns.split_at(columns.partition_point(|column| column.since() < version));
+
+    let members = |column: &Column| added_in(column.kind.members(), version, &format!("{}.", path(column)));
+    let added = |column: &Column| AddedColumn {
+        name: path(column),
+        predecessor: column.predecessor(older).map(path),
+    };
+    older.iter().flat_map(members).chain(newer.iter().map(added)).collect()
+}
+
+impl Column {
+    /// The version that added it.
+    fn since(&self) -> u64 {
+        self.sources.first().map_or(0, |(_, since)| *since)
+    }
+
+    /// The latest of the `older` columns that has held its field, or else the one that has taken its name.
+    fn predecessor<'a>(&self, older: &'a [Self]) -> Option<&'a Self> {
+        let is_own = |source: &Source| self.sources.iter().any(|(own, _)| own == source);
+        let has_held_field = |column: &&Self| column.sources.iter().any(|(source, _)| is_own(source));
+
+        older.iter().rfind(has_held_field).or_else(|| {
+            let (wanted_name, _) =
+                self.name.rsplit_once("__").filter(|(_, count)| count.parse::<u32>().is_ok())?;
+            older.iter().find(|column| column.name.to_lowercase() == wanted_name.to_lowercase())
+        })
     }
 }
 
@@ -170,7 +199,7 @@ impl Kind {
     fn of(shape: &Shape, depth: usize) -> Self {
         Self::Leaf(match shape {
             Shape::Bool => Leaf::Bool,
-            Shape::Int => Leaf::Int,
+            Shape::Int | Shape::Unsigned32 => Leaf::Int,
             Shape::Unsigned => Leaf::Unsigned,
             Shape::Float => Leaf::Float,
             Shape::Text => Leaf::Text,
@@ -196,6 +225,20 @@ impl Kind {
             (Self::List(one), Self::List(other)) | (Self::Map(one), Self::Map(other)) => one.is_like(other),
             (Self::Struct(_), Self::Struct(_)) => true,
             _ => self == other,
+        }
+    }
+
+    /// Whether this column of integers can take a shape whose own column would differ in its sign. So
+    /// `uint32` and `uint64` share a column, whichever comes first. A number from 2^63 on doesn't fit `Int`.
+    fn takes_other_sign(&self, shape: &Shape) -> bool {
+        match (self, shape) {
+            (Self::List(kind), Shape::List(shape)) | (Self::Map(kind), Shape::Map(shape)) => {
+                kind.takes_other_sign(shape)
+            }
+            (Self::Leaf(Leaf::Int), Shape::Unsigned) | (Self::Leaf(Leaf::Unsigned), Shape::Unsigned32) => {
+                true
+            }
+            _ => false,
         }
     }
 
@@ -283,13 +326,21 @@ fn merge(
     let mut taken = vec![false; columns.len()];
 
     // A column goes first to the field that created it, then to one that it has held, then to an alias.
-    for (of_column, of_field) in [(1, 1), (usize::MAX, 1), (usize::MAX, usize::MAX)] {
+    // Another sign comes last: releases up to 0.9.0 gave it a column of its own, which must stay in use.
+    let passes = [
+        (1, 1, false),
+        (usize::MAX, 1, false),
+        (usize::MAX, usize::MAX, false),
+        (usize::MAX, usize::MAX, true),
+    ];
+    for (of_column, of_field, allows_other_sign) in passes {
         for (at, field) in wanted.iter().enumerate() {
             let fits = |&index: &usize| {
-                let mut known = columns[index].sources.iter().take(of_column);
+                let Column { sources, kind, .. } = &columns[index];
+                let mut known = sources.iter().take(of_column);
                 !taken[index]
                     && known.any(|(known, _)| field.sources.iter().take(of_field).any(|own| own == known))
-                    && columns[index].kind.is_like(&kinds[at])
+                    && (kind.is_like(&kinds[at]) || (allows_other_sign && kind.takes_other_sign(field.shape)))
             };
             if chosen[at].is_none() {
                 chosen[at] = (0..columns.len()).find(fits);
@@ -339,12 +390,16 @@ mod tests {
         Root { part: 1, message: message.into(), shape: Shape::Record { fields, open: false } }
     }
 
-    /// The columns that each root adds.
+    /// The columns that each root adds, each with its predecessor.
     fn additions(roots: impl IntoIterator<Item = Root>) -> Vec<String> {
         let mut tree = Tree::default();
         let add = |root| {
             tree = tree.grown(&root).expect("small");
-            tree.added().join(" ")
+            let names = tree.added().into_iter().map(|AddedColumn { name, predecessor }| match predecessor {
+                Some(predecessor) => format!("{name}<{predecessor}"),
+                None => name,
+            });
+            Vec::from_iter(names).join(" ")
         };
         roots.into_iter().map(add).collect()
     }
@@ -360,7 +415,7 @@ mod tests {
         ];
         assert_eq!(
             additions(versions.map(|fields| root("", fields))),
-            ["value", "", "", "value.price__2 value.PRICE__3"]
+            ["value", "", "", "value.price__2<value.price value.PRICE__3<value.price"]
         );
     }
 
@@ -370,7 +425,38 @@ mod tests {
             root(message, vec![Field { number: Some(number), ..Field::new(name, Shape::Int) }])
         };
         let roots = [one("A", "a", 1), one("A", "b", 1), one("A", "a", 2), one("B", "a", 1)];
-        assert_eq!(additions(roots), ["value", "", "value.a__2", "value__2"]);
+        assert_eq!(additions(roots), ["value", "", "value.a__2<value.a", "value__2<value"]);
+
+        let retyped = root("A", vec![Field { number: Some(1), ..Field::new("text", Shape::Text) }]);
+        assert_eq!(additions([one("A", "a", 1), retyped]), ["value", "value.text<value.a"]);
+    }
+
+    fn counter(shape: Shape) -> Root {
+        root("", vec![Field::new("n", shape.clone()), Field::new("list", Shape::List(Box::new(shape)))])
+    }
+
+    #[test]
+    fn unsigned_numbers_of_both_widths_share_a_column_and_signed_ones_stay_out_of_an_unsigned_one() {
+        assert_eq!(additions([Shape::Unsigned32, Shape::Unsigned].map(counter)), ["value", ""]);
+        assert_eq!(
+            additions([Shape::Unsigned, Shape::Unsigned32, Shape::Int].map(counter)),
+            ["value", "", "value.n__2<value.n value.list__2<value.list"]
+        );
+    }
+
+    #[test]
+    fn a_dataset_with_a_column_for_each_width_keeps_using_both() {
+        let column = |name: &str, leaf, since| Column {
+            name: name.into(),
+            sources: vec![(Source::Name("n".into()), since)],
+            kind: Kind::Leaf(leaf),
+        };
+        let mut columns = vec![column("n", Leaf::Int, 1), column("n__2", Leaf::Unsigned, 2)];
+
+        for (shape, expected) in [(Shape::Unsigned32, 0), (Shape::Unsigned, 1)] {
+            let field = Field::new("n", shape);
+            assert_eq!(merge(&mut columns, &[Wanted::of(&field)], 3, 1).1, [expected]);
+        }
     }
 
     fn shape(random: &mut SmallRng, depth: usize) -> Shape {

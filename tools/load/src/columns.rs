@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use loggos_protocol::batch::Record;
+use loggos_protocol::ids::Timestamp;
 use parquet::basic::Compression;
 use parquet::data_type::{ByteArray, ByteArrayType, Int64Type};
 use parquet::errors::ParquetError;
@@ -19,10 +20,11 @@ use parquet::schema::parser::parse_message_type;
 use parquet::schema::types::Type;
 
 use crate::column_tree::{PARTS, Tree};
-use crate::layout::TextColumns;
+use crate::layout::{READABLE_MS, TextColumns};
 use crate::memory::{CHUNK_BYTES, CHUNK_CELLS, DICTIONARY_BYTES, ROW_GROUP_BYTES};
 use crate::packed::{Cell, Packed, PackedRecord, Packer};
 use crate::row::{BOTH, Row};
+use crate::row_counts::{Decoding, RowCounts};
 use crate::typed::Typed;
 
 /// parquet-java ignores the statistics of a file whose creator isn't `NAME version VERSION`.
@@ -100,13 +102,19 @@ impl Columns {
         Ok(Self { file, rows: Packer::default(), typed_bytes: 0, text, typed })
     }
 
-    /// Returns whether the key or the value could not be decoded.
-    pub fn write(&mut self, Row { record, parts }: Row) -> io::Result<bool> {
-        let mut has_failed = false;
-        for ((found, part), columns) in parts.iter().flatten().zip(BOTH).zip(&mut self.typed) {
-            let (size, failed) = found.push(part, &record, columns);
+    pub fn write(&mut self, Row { mut record, parts }: Row, counts: &mut RowCounts) -> io::Result<()> {
+        let mut decodings = [Decoding::NotNeeded; 2];
+        for (index, (found, columns)) in parts.iter().flatten().zip(&mut self.typed).enumerate() {
+            let (size, decoding) = found.push(BOTH[index], &record, columns);
             self.typed_bytes += size;
-            has_failed |= failed;
+            decodings[index] = decoding;
+        }
+        counts.count(decodings);
+
+        let millis = record.timestamp.raw();
+        if !READABLE_MS.contains(&millis) {
+            record.timestamp = Timestamp::new(millis.clamp(*READABLE_MS.start(), *READABLE_MS.end()));
+            counts.clamped += 1;
         }
 
         if self.typed.is_empty() {
@@ -117,7 +125,7 @@ impl Columns {
         if self.rows.memory_bytes() + self.typed_bytes >= ROW_GROUP_BYTES {
             self.end_group()?;
         }
-        Ok(has_failed)
+        Ok(())
     }
 
     /// Writes what is left, and the footer.

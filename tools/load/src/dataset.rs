@@ -1,7 +1,7 @@
 //! Finds the layout of the files that earlier runs wrote, or chooses one for a new dataset.
 
 use loggos_client::cluster::TopicMetadata;
-use loggos_client::{ClientError, OffsetSpec, SimpleConsumer};
+use loggos_client::{ClientError, ErrorCode, OffsetSpec, SimpleConsumer};
 use loggos_protocol::ids::{Offset, TopicId, TopicName, TopicPartition};
 
 use crate::Options;
@@ -99,12 +99,22 @@ async fn narrow(
     tp: &TopicPartition,
     offset: Offset,
 ) -> Result<bool, LoadError> {
-    let mut range = consumer.range(tp, offset..Offset::new(i64::MAX), SAMPLE_FETCH_BYTES);
+    let range_from = |offset, fetch_bytes| consumer.range(tp, offset..Offset::new(i64::MAX), fetch_bytes);
+    let mut range = range_from(offset, SAMPLE_FETCH_BYTES);
+    let mut has_met_bad_batch = false;
     let mut bytes = 0;
     while bytes < SAMPLED_BYTES {
         let records = match range.read().await {
             Ok(Some(records)) => records,
-            Ok(None) | Err(ClientError::OffsetOutOfRange { .. }) => break,
+            // An unreadable batch fails its whole fetch, so the batches before it are fetched one by one.
+            Err(ClientError::Batch(_)) if !has_met_bad_batch => {
+                has_met_bad_batch = true;
+                range = range_from(range.position(), 1);
+                continue;
+            }
+            // The partition's load reports these errors.
+            Ok(None) | Err(ClientError::OffsetOutOfRange { .. } | ClientError::Batch(_)) => break,
+            Err(error) if error.code() == Some(ErrorCode::CORRUPT_MESSAGE) => break,
             Err(error) => return Err(error.into()),
         };
         for record in &records {

@@ -16,8 +16,8 @@ use std::ops::Range;
 use std::time::Duration;
 
 use loggos_client::simple::FetchedRaw;
-use loggos_client::{ClientError, EpochHistory, OffsetSpec, PartitionReader};
-use loggos_protocol::batch::{Batch, Record};
+use loggos_client::{ClientError, EpochHistory, ErrorCode, OffsetSpec, PartitionReader};
+use loggos_protocol::batch::Record;
 use loggos_protocol::ids::{Offset, Timestamp, TopicPartition};
 use loggos_registry::clock;
 use loggos_runtime::telemetry;
@@ -26,6 +26,7 @@ use tokio::sync::watch;
 use tokio::task::block_in_place;
 use tokio::time::{Instant, sleep};
 
+use crate::batches::{BadBatch, Batches, UnreadableBatch};
 use crate::column_store;
 use crate::decoding::{Decoder, Obstacle};
 use crate::error::LoadError;
@@ -34,8 +35,8 @@ use crate::format::Format;
 use crate::job::{Job, Truncation, distance, parse};
 use crate::loaded::{Loaded, MISSED_DELETIONS};
 use crate::manifest::{Manifest, PartitionError, Span, Subject};
-use crate::retries::{Retries, pause};
-use crate::row::{Row, records_from};
+use crate::retries::{Retries, pause, pause_for};
+use crate::row::Row;
 use crate::set_aside::{SetAside, hidden_name, visible_name};
 use crate::source_ends::SourceEnds;
 use crate::staging::Staging;
@@ -45,6 +46,8 @@ use crate::tombstones::Tombstones;
 
 /// How often a run without `follow` looks whether its fetches have failed for too long.
 const FAILURE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// How often a follower tries an unreadable batch again. A repair or retention may have removed the obstacle.
+const UNREADABLE_RETRY_INTERVAL: Duration = Duration::from_secs(60);
 /// Smaller fetches are encoded without `block_in_place`, which costs more than they do.
 const INLINE_BYTES: usize = 16 << 10;
 
@@ -72,9 +75,10 @@ enum Abort {
     Lost,
     /// Another run on this machine has the partition's directory.
     Locked,
-    /// The fetched records that are not written yet may differ from the topic's.
+    /// The fetched records that are not written yet may differ from the topic's, or follow a skipped batch.
     Refetch,
     Truncated(Truncation),
+    Unreadable(UnreadableBatch),
     Failed(LoadError),
 }
 
@@ -126,6 +130,7 @@ pub async fn drain(
     let mut retries = Retries::default();
     let mut is_first_attempt = true;
     loop {
+        let was_unreadable = loaded.unreadable.take().is_some();
         let goes_on = match attempt(job, tp, goal, &mut loaded, &mut rewind, &mut stop).await {
             Ok(()) => false,
             // A follower gets its partition back from a run that came between two of its attempts.
@@ -142,6 +147,14 @@ pub async fn drain(
                 job.status.set_problem(tp, Some(problem));
                 loaded.truncation = Some(truncation);
                 false
+            }
+            Err(Abort::Unreadable(batch)) => {
+                if job.follow && !was_unreadable {
+                    tracing::error!("{batch}");
+                }
+                job.status.set_problem(tp, Some(batch.to_string()));
+                loaded.unreadable = Some(batch);
+                job.follow && pause_for(UNREADABLE_RETRY_INTERVAL, &mut stop).await
             }
             Err(Abort::Failed(error)) if job.follow && error.is_retriable() => {
                 job.status.set_problem(tp, Some(error.to_string()));
@@ -239,7 +252,8 @@ impl Drain<'_> {
     }
 
     /// Deletes the files that are set aside and end by the manifest's offset. Committed files cover their
-    /// offsets: a load skips only what has expired, and `strand` has taken out the files that hold any of it.
+    /// offsets: a load skips only what has expired or is unreadable, and `strand` has taken out the files
+    /// that hold any of it.
     async fn delete_reloaded(&mut self) -> Held {
         for name in self.set_aside.take_reloaded(self.manifest.next()) {
             self.store.remove(&name).await?;
@@ -247,14 +261,14 @@ impl Drain<'_> {
         Ok(())
     }
 
-    /// Keeps and reports the files that are set aside and hold `expired` offsets. Loading goes on, because a
+    /// Keeps and reports the files that are set aside and hold `lost` offsets. Loading goes on, because a
     /// stop would let more records expire.
-    fn strand(&mut self, expired: Range<Offset>) {
-        let log_start = expired.end;
-        for name in self.set_aside.strand(expired) {
+    fn strand(&mut self, lost: Range<Offset>) {
+        let end = lost.end;
+        for name in self.set_aside.strand(lost) {
             self.loaded.has_stranded_files = true;
             telemetry::complain(&format!(
-                "{}/{name} is kept: it may be the last copy of records before offset {log_start}",
+                "{}/{name} is kept: it may be the last copy of records before offset {end}",
                 dir_of(self.tp)
             ));
         }
@@ -288,9 +302,12 @@ impl Drain<'_> {
 
         self.set_aside = set_aside;
         if !self.set_aside.is_empty() {
-            // Earlier runs may have skipped any offset before the log start, and none after it.
+            // Earlier runs may have skipped any offset before the log start, and the manifest's gaps.
             let log_start = self.job.consumer.offset(self.tp, OffsetSpec::Earliest).await?;
-            self.strand(Offset::ZERO..log_start);
+            let skipped = self.manifest.skipped().to_vec();
+            for lost in skipped.into_iter().chain(Some(Offset::ZERO..log_start)) {
+                self.strand(lost);
+            }
             self.delete_reloaded().await?;
         }
 
@@ -376,12 +393,16 @@ impl Drain<'_> {
             }
 
             let from = reading.position;
-            let records = records_from(self.fetch(&mut reading, None, stop).await?, from);
+            let records = self.fetch(&mut reading, None, stop).await?.records(from..span.next);
             for record in records {
-                let record = record?;
-                if record.offset >= span.next {
-                    break;
-                }
+                let record = match record {
+                    Ok(record) => record,
+                    Err(bad) => {
+                        let next = self.skip_if_named(bad, from).await?;
+                        reading = self.read(next, Some(span.next));
+                        break;
+                    }
+                };
                 let Some(row) = self.row(record, None, stop).await? else { return Ok(()) };
                 self.put(&mut open, row)?;
             }
@@ -392,6 +413,67 @@ impl Drain<'_> {
             None => self.swap(self.manifest.moved(&self.job.run, span.next)).await,
             Some(open) => self.publish(open, span, visible).await,
         }
+    }
+
+    /// Stops the partition before an unreadable batch, unless `--skip-batch` names it. Then it records the
+    /// gap, which begins no earlier than `position`, and returns the offset after it.
+    async fn skip_if_named(&mut self, bad: BadBatch, position: Offset) -> Held<Offset> {
+        let batch = UnreadableBatch {
+            partition: self.tp.clone(),
+            offset: bad.offsets.start,
+            reason: bad.error.to_string(),
+        };
+        let gap = bad.offsets.start.max(position)..bad.offsets.end;
+        if gap.is_empty() || !self.job.skipped_batches.contains(&batch.id()) {
+            return Err(Abort::Unreadable(batch));
+        }
+
+        self.record_gap(gap.clone()).await?;
+        Ok(gap.end)
+    }
+
+    /// As [`skip_if_named`](Self::skip_if_named), where the broker refuses to send the batch at `position`.
+    /// The gap ends at the first offset that the broker serves.
+    async fn skip_refused_if_named(
+        &mut self,
+        position: Offset,
+        stop: &watch::Receiver<bool>,
+    ) -> Held<Offset> {
+        let reason = format!("the broker reports it as corrupt ({})", ErrorCode::CORRUPT_MESSAGE);
+        let batch = UnreadableBatch { partition: self.tp.clone(), offset: position, reason };
+        if !self.job.skipped_batches.contains(&batch.id()) {
+            return Err(Abort::Unreadable(batch));
+        }
+
+        let mut end = position;
+        loop {
+            if *stop.borrow() {
+                return Err(Abort::Unreadable(batch));
+            }
+            match self.job.consumer.fetch_raw(self.tp, end, 1, Duration::ZERO).await {
+                Err(error) if is_corrupt(&error) => end = end.next(),
+                // The checksum of this batch is wrong, so it needs a flag of its own.
+                Ok(_) | Err(ClientError::Batch(_)) => break,
+                Err(error) => return Err(error.into()),
+            }
+        }
+
+        if end > position {
+            self.record_gap(position..end).await?;
+        }
+        Ok(end)
+    }
+
+    async fn record_gap(&mut self, gap: Range<Offset>) -> Held {
+        self.strand(gap.clone());
+        self.swap(self.manifest.skipping(&self.job.run, gap.clone())).await?;
+
+        let Range { start, end } = gap;
+        telemetry::complain(&format!(
+            "{}: --skip-batch has left out offsets {start} to before {end}",
+            self.tp
+        ));
+        Ok(())
     }
 
     fn read(&self, position: Offset, end: Option<Offset>) -> Reading {
@@ -407,7 +489,7 @@ impl Drain<'_> {
         reading: &mut Reading,
         max_wait: Option<Duration>,
         stop: &mut watch::Receiver<bool>,
-    ) -> Held<Vec<Batch>> {
+    ) -> Held<Batches> {
         let max_wait = if self.job.follow { max_wait } else { Some(FAILURE_CHECK_INTERVAL) };
         let began = clock::now();
         let outcome = tokio::select! {
@@ -421,19 +503,19 @@ impl Drain<'_> {
         match outcome {
             None => {
                 self.review(reading)?;
-                Ok(Vec::new())
+                Ok(Batches::default())
             }
             Some(Ok(fetched)) => {
                 self.watch_tombstones(reading.position, &fetched, began);
                 self.epochs.advance(&fetched.epoch_ends);
                 reading.position = fetched.next;
-                Ok(fetched.batches)
+                Ok(fetched.into())
             }
             Some(Err(error)) => {
                 reading.has_diverged = matches!(error, ClientError::Diverged { .. });
                 self.job.check_topic(self.tp).await?;
                 self.handle_fetch_error(reading, error).await?;
-                Ok(Vec::new())
+                Ok(Batches::default())
             }
         }
     }
@@ -487,6 +569,10 @@ impl Drain<'_> {
                 self.check_written().await?;
                 Err(Abort::Refetch)
             }
+            ClientError::Batch(source) => {
+                Err(LoadError::Unframed { partition: self.tp.clone(), offset: reading.position, source }
+                    .into())
+            }
             error => Err(error.into()),
         }
     }
@@ -519,7 +605,7 @@ impl Drain<'_> {
     /// Moves the manifest past the transaction markers and deleted offsets after the last file, so that no
     /// later run takes them for lost records.
     ///
-    /// No file may be open. Each record before `position` is then committed, or was reported as deleted.
+    /// No file may be open. Each record before `position` is then committed, or was reported as missing.
     async fn store_position(&mut self, position: Offset) -> Held {
         if self.manifest.next() < position {
             self.swap(self.manifest.moved(&self.job.run, position)).await?;
@@ -544,7 +630,13 @@ impl Drain<'_> {
                 Err(Abort::Failed(error)) if !reading.has_diverged => {
                     // If the topic was deleted, this is the last copy of these records.
                     self.end(open).await?;
-                    return Err(error.into());
+                    if !matches!(&error, LoadError::Client(error) if is_corrupt(error)) {
+                        return Err(error.into());
+                    }
+
+                    let next = self.skip_refused_if_named(position, stop).await?;
+                    self.store_position(next).await?;
+                    return Err(Abort::Refetch);
                 }
                 Err(abort) => return Err(abort),
             };
@@ -559,14 +651,22 @@ impl Drain<'_> {
             }
 
             self.job.progress.inc(distance(position, reading.position.min(goal)));
-            let is_small = batches.iter().map(Batch::len).sum::<usize>() < INLINE_BYTES;
-            let records = records_from(batches, position);
+            let is_small = batches.bytes() < INLINE_BYTES;
+            let from = position;
+            let to = if self.job.follow { Offset::new(i64::MAX) } else { goal };
+            let records = batches.records(from..to);
             position = reading.position;
             for record in records {
-                let record = record?;
-                if !self.job.follow && record.offset >= goal {
-                    break;
-                }
+                let record = match record {
+                    Ok(record) => record,
+                    Err(bad) => {
+                        self.end(open).await?;
+                        let next = self.skip_if_named(bad, from).await?;
+                        self.store_position(next).await?;
+                        // The fetcher's position may rest on the batch's corrupt header.
+                        return Err(Abort::Refetch);
+                    }
+                };
                 if open.is_none() {
                     self.load_columns(None).await?;
                 }
@@ -712,8 +812,13 @@ impl Drain<'_> {
         self.swap(self.manifest.committed(&self.job.run, records)).await?;
         self.loaded.records += records;
         Status::count(0, records);
-        self.loaded.undecoded += open.staging.undecoded;
+        self.loaded.counts += open.staging.counts;
         tracing::info!(partition = %self.tp, first = %span.first, next = %span.next, records, "file committed");
         Ok(())
     }
+}
+
+/// Whether the broker has found the requested batch corrupt.
+fn is_corrupt(error: &ClientError) -> bool {
+    error.code() == Some(ErrorCode::CORRUPT_MESSAGE)
 }

@@ -3,7 +3,8 @@
 use std::io;
 
 use loggos_client::{ClientError, ConsumerError};
-use loggos_protocol::ids::TopicPartition;
+use loggos_protocol::batch::BatchError;
+use loggos_protocol::ids::{Offset, TopicPartition};
 use loggos_runtime::client_config::ClientConfigError;
 use loggos_runtime::exit::has_transient_source;
 use loggos_runtime::http::HttpError;
@@ -21,6 +22,9 @@ pub enum LoadError {
     ClientConfig(#[from] ClientConfigError),
     #[error(transparent)]
     Client(#[from] ClientError),
+    /// The batches' headers are invalid, so nothing tells where the records go on.
+    #[error("{partition} can't be read from offset {offset} on: {source}")]
+    Unframed { partition: TopicPartition, offset: Offset, source: BatchError },
     #[error("can't join or stay in the consumer group of --group: {0}")]
     Group(#[from] ConsumerError),
     #[error(transparent)]

@@ -18,6 +18,7 @@ use crate::column_tree::{PARTS, Tree};
 use crate::columns::Columns;
 use crate::layout::TextColumns;
 use crate::row::{BOTH, Row};
+use crate::row_counts::{Decoding, RowCounts};
 
 /// A file format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -64,10 +65,9 @@ impl Encoder {
         }
     }
 
-    /// Returns whether the key or the value could not be decoded.
-    pub fn write(&mut self, row: Row) -> io::Result<bool> {
+    pub fn write(&mut self, row: Row, counts: &mut RowCounts) -> io::Result<()> {
         let (format, id, file) = match self {
-            Self::Parquet(columns) => return columns.write(row),
+            Self::Parquet(columns) => return columns.write(row, counts),
             Self::Lines(format, id, file) => (*format, &*id, file),
         };
 
@@ -87,9 +87,14 @@ impl Encoder {
         }
         file.write_all(b"\n")?;
 
-        Ok(decoded
-            .iter()
-            .any(|part| matches!(part, Some(Decoded::Failed(_) | Decoded::Json { skipped: Some(_), .. }))))
+        if let Some(parts) = parts {
+            counts.count([0, 1].map(|index| match &decoded[index] {
+                None => Decoding::NotNeeded,
+                Some(Decoded::Json { skipped, .. }) => parts[index].decoded(skipped.is_some()),
+                Some(Decoded::Failed(_)) => Decoding::Failed,
+            }));
+        }
+        Ok(())
     }
 
     /// Ends the content; the file isn't synced.

@@ -30,7 +30,7 @@ struct GroupRun<'a> {
     running: JoinSet<Ended>,
     /// The partitions being loaded, each with its stop signal.
     stops: BTreeMap<TopicPartition, watch::Sender<bool>>,
-    /// Loaded to its goal, or stopped by a truncation.
+    /// Loaded to its goal, or stopped by a truncation or an unreadable batch.
     complete: BTreeSet<TopicPartition>,
     done: Vec<Loaded>,
 }
@@ -78,7 +78,9 @@ pub async fn load(
         let held = assignment.iter().chain(run.stops.keys()).cloned().collect();
         member.hold(held).await.map_err(|error| cause_of(error, &member))?;
 
-        if !job.follow && run.running.is_empty() && run.is_all_loaded().await? {
+        // Two runs that have each stopped before an unreadable batch would wait for each other for ever.
+        let has_failed = run.done.iter().any(|loaded| loaded.unreadable.is_some());
+        if !job.follow && run.running.is_empty() && (has_failed || run.is_all_loaded().await?) {
             break;
         }
         tokio::select! {

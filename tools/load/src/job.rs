@@ -9,6 +9,7 @@ use loggos_runtime::telemetry;
 use loggos_schema_registry::Resolver;
 use tokio::sync::watch;
 
+use crate::batches::BatchId;
 use crate::error::LoadError;
 use crate::file_limits::Limits;
 use crate::format::Format;
@@ -47,6 +48,8 @@ pub struct Job {
     pub since: OffsetSpec,
     /// Replace the files from this position on.
     pub rewind: Option<OffsetSpec>,
+    /// The unreadable batches to leave out.
+    pub skipped_batches: Vec<BatchId>,
     /// Keep loading new records.
     pub follow: bool,
     /// This run's name in manifests.

@@ -1,6 +1,8 @@
 //! The layout that all files of a dataset share: the time directories, and the types of Parquet's columns.
 //! Readers need one schema for all files, so the first run fixes the layout. Pure.
 
+use std::ops::RangeInclusive;
+
 use bytes::Bytes;
 use chrono::{DateTime, Timelike};
 use clap::ValueEnum;
@@ -10,8 +12,8 @@ use serde::{Deserialize, Serialize};
 
 const HOUR_MS: i64 = 3_600_000;
 const DAY_MS: i64 = 24 * HOUR_MS;
-/// The end of the year 9999, the last date that all readers parse.
-const LATEST_MS: i64 = 253_402_300_799_999;
+/// The years 1 to 9999, which all readers have. One time beyond them can fail a query of the whole dataset.
+pub const READABLE_MS: RangeInclusive<i64> = -62_135_596_800_000..=253_402_300_799_999;
 
 /// A dataset's layout. The default is that of manifests of version 1.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,7 +44,7 @@ pub enum Period {
 impl Period {
     /// When the period of a timestamp begins. A record without one belongs to the start of 1970.
     pub fn start(self, timestamp: Timestamp) -> i64 {
-        let millis = timestamp.raw().clamp(0, LATEST_MS);
+        let millis = timestamp.raw().clamp(0, *READABLE_MS.end());
         match self {
             Self::None => 0,
             Self::Day => millis - millis % DAY_MS,

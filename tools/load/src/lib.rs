@@ -12,6 +12,7 @@
 //! | `tombstones` (pure) | whether deletions may have been missed |
 //! | `job` | a run's settings; where a partition begins, and how much of it is left |
 //! | `drain`, `loaded` (pure) | one partition, from its manifest's offset on; what came of it |
+//! | `batches`, `row_counts` (pure) | fetched batches, and unreadable ones; what has become of their rows |
 //! | `retries` | how a follower waits for the brokers or the store |
 //! | `source_ends`, `status` | a follower's lag; its metrics and `/status` |
 //! | `group` | several runs as members of a group |
@@ -22,6 +23,7 @@
 //!
 //! It is an ordinary Kafka client.
 
+mod batches;
 mod column_store;
 mod column_tree;
 mod columns;
@@ -45,6 +47,7 @@ mod object;
 mod packed;
 mod retries;
 mod row;
+mod row_counts;
 mod set_aside;
 mod source_ends;
 mod staging;
@@ -74,6 +77,7 @@ use loggos_schema_registry::DecodeOptions;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 
+use self::batches::BatchId;
 use self::drain::drain;
 use self::error::LoadError;
 use self::file_limits::Limits;
@@ -83,6 +87,7 @@ use self::layout::{ColumnType, Period};
 use self::loaded::Loaded;
 use self::memory::{FETCH_BYTES, PREFETCH_BYTES, RESPONSE_BYTES, TOTAL_PREFETCH_BYTES};
 use self::retries::Retries;
+use self::row_counts::RowCounts;
 use self::source_ends::watch_ends;
 use self::status::Status;
 use self::store::Root;
@@ -92,6 +97,9 @@ const DISCOVERY: Duration = Duration::from_secs(2);
 /// How many partitions store their first offsets at a time.
 const STORE_CONCURRENCY: usize = 16;
 const INTERRUPTED: &str = "stopped before the end; the next run loads the rest";
+const NOTHING_DECODED: &str = "no value could be decoded, so the new files have only their bytes and the reason \
+    in value_error; if the schemas are elsewhere, name that registry in --schema-registry, and replace the files \
+    with --rewind";
 /// Kafka's default `delete.retention.ms`.
 const DEFAULT_TOMBSTONE_MS: i64 = 86_400_000;
 
@@ -146,6 +154,11 @@ pub struct Options {
     /// Load the records from this position on again, and replace the files that hold them
     #[arg(long, value_name = "POSITION")]
     rewind: Option<TypedPosition>,
+
+    /// Leave out the batch at this offset if it can't be read, and record the gap in the partition's
+    /// manifest; can be repeated
+    #[arg(long, value_name = "PARTITION:OFFSET")]
+    skip_batch: Vec<BatchId>,
 
     /// Share the partitions with the other runs that join this consumer group. Progress is stored beside the
     /// files, so the group commits no offsets
@@ -229,15 +242,17 @@ fn start(options: &Options, positions: Positions) -> Result<ExitCode, LoadError>
             0 => String::new(),
             taken => format!("; {taken} partitions are another run's"),
         };
-        let undecoded = match done.iter().map(|one| one.undecoded).sum::<u64>() {
-            0 => String::new(),
-            count => format!("; {count} could not be decoded, see value_error and key_error"),
-        };
-        telemetry::complain(&format!("{records} records in {files} files{undecoded}{others}"));
+        let mut counts = RowCounts::default();
+        done.iter().for_each(|one| counts += one.counts);
+        telemetry::complain(&format!("{records} records in {files} files{}{others}", counts.remarks()));
 
         let truncations = Vec::from_iter(done.iter().filter_map(|one| one.truncation.as_ref()));
         let losses = BTreeSet::from_iter(done.iter().filter_map(Loaded::loss));
         let mut problems = Vec::from_iter(losses.into_iter().map(str::to_owned));
+        problems.extend(done.iter().filter_map(|one| one.unreadable.as_ref()).map(ToString::to_string));
+        if !options.follow && counts.has_only_failed_values() {
+            problems.push(NOTHING_DECODED.to_owned());
+        }
         if let Some(offset) = truncations.iter().map(|truncation| truncation.from).min() {
             problems.extend(truncations.iter().map(ToString::to_string));
             let remedy = format!(
@@ -349,6 +364,7 @@ async fn prepare(
         limits: Limits { bytes: options.max_bytes, records: options.max_records, age },
         since: positions.since,
         rewind: positions.rewind,
+        skipped_batches: options.skip_batch.clone(),
         follow: options.follow,
         run: format!("{:016x}", rand::random::<u64>()),
         progress: indicatif::ProgressBar::hidden(),

@@ -149,6 +149,9 @@ pub struct Manifest {
     /// The offset from which the topic has truncated records that are loaded. Only a rewind clears it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub truncated_at: Option<Offset>,
+    /// The offsets of the unreadable batches that `--skip-batch` has left out.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    skipped: Vec<Range<Offset>>,
 }
 
 /// The repairs that an interrupted run has made necessary.
@@ -185,6 +188,7 @@ impl Manifest {
             unloaded_since: None,
             epochs: None,
             truncated_at: None,
+            skipped: Vec::new(),
         }
     }
 
@@ -314,11 +318,33 @@ impl Manifest {
         }
     }
 
-    /// Continues at `offset`: backwards, which disowns the files from there on, or past offsets without
-    /// records.
+    /// The offsets that the files lack because their batches were unreadable.
+    pub fn skipped(&self) -> &[Range<Offset>] {
+        &self.skipped
+    }
+
+    /// With a gap at `offsets`. The next offset stays where it is.
+    pub fn skipping(&self, run: &str, offsets: Range<Offset>) -> Self {
+        let mut manifest = self.claimed(run);
+        if !manifest.skipped.contains(&offsets) {
+            manifest.skipped.push(offsets);
+        }
+        manifest
+    }
+
+    /// Continues at `offset`: backwards, which disowns the files and the gaps from there on, or past offsets
+    /// without records.
     pub fn moved(&self, run: &str, offset: Offset) -> Self {
         let unloaded_since = if offset >= self.next() { self.unloaded_since } else { None };
-        Self { next: offset.raw(), unloaded_since, pending: None, pending_records: 0, ..self.claimed(run) }
+        let skipped = self.skipped.iter().filter(|gap| gap.start < offset).cloned().collect();
+        Self {
+            next: offset.raw(),
+            unloaded_since,
+            skipped,
+            pending: None,
+            pending_records: 0,
+            ..self.claimed(run)
+        }
     }
 
     /// The repairs to make before anything new is loaded. `files` are those that were visible after this run

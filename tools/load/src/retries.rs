@@ -26,8 +26,13 @@ impl Retries {
 
 /// Pauses before the next attempt. Returns `false` if the run is stopped.
 pub async fn pause(stop: &mut watch::Receiver<bool>) -> bool {
+    pause_for(PAUSE, stop).await
+}
+
+/// As [`pause`], for `duration`.
+pub async fn pause_for(duration: Duration, stop: &mut watch::Receiver<bool>) -> bool {
     tokio::select! {
-        () = tokio::time::sleep(PAUSE) => true,
+        () = tokio::time::sleep(duration) => true,
         _ = stop.wait_for(|stop| *stop) => false,
     }
 }

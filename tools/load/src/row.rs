@@ -2,34 +2,16 @@
 
 use std::sync::Arc;
 
-use loggos_client::ClientError;
-use loggos_protocol::batch::{Batch, Record, records};
-use loggos_protocol::ids::Offset;
+use loggos_protocol::batch::Record;
 use loggos_runtime::record_json::Decoded;
 use loggos_schema::{Partial, Value};
 use loggos_schema_registry::{Part, Resolved};
 
 use crate::column_tree::Plan;
+use crate::row_counts::Decoding;
 use crate::typed::Typed;
 
 pub const BOTH: [Part; 2] = [Part::Key, Part::Value];
-
-/// The records from `offset` on. A batch is decompressed when its turn comes, and a record is decoded then.
-pub fn records_from(
-    batches: Vec<Batch>,
-    offset: Offset,
-) -> impl Iterator<Item = Result<Record, ClientError>> + Send {
-    let all = batches.into_iter().flat_map(|batch| {
-        let (decoded, failure) = match records(&batch) {
-            Ok(decoded) => (Some(decoded), None),
-            Err(error) => (None, Some(Err(error))),
-        };
-        decoded.into_iter().flatten().chain(failure)
-    });
-
-    let wanted = all.filter(move |record| !record.as_ref().is_ok_and(|record| record.offset < offset));
-    wanted.map(|record| record.map_err(ClientError::from))
-}
 
 pub struct Row {
     pub record: Record,
@@ -59,21 +41,34 @@ impl Found {
         }
     }
 
-    /// Adds the part to its columns. Returns the memory that it takes there, and whether it has failed.
-    pub fn push(&self, part: Part, record: &Record, columns: &mut Typed) -> (usize, bool) {
+    /// What has become of a part that is decoded, with or without an error beside it.
+    pub fn decoded(&self, has_error: bool) -> Decoding {
+        match self {
+            Self::Schema(resolved, _) if resolved.ambiguity.is_some() => Decoding::Ambiguous,
+            _ if has_error => Decoding::Partial,
+            _ => Decoding::Whole,
+        }
+    }
+
+    /// Adds the part to its columns. Returns the memory that it takes there, and what has become of it.
+    pub fn push(&self, part: Part, record: &Record, columns: &mut Typed) -> (usize, Decoding) {
         let bytes = part.data(record);
         match self {
-            Self::Untyped => (columns.push_bytes(None, bytes, None), false),
-            Self::Failed(reason) => (columns.push_bytes(None, bytes, Some(reason)), true),
+            Self::Untyped => (columns.push_bytes(None, bytes, None), Decoding::NotNeeded),
+            Self::Failed(reason) => (columns.push_bytes(None, bytes, Some(reason)), Decoding::Failed),
             Self::Text(plans) => {
                 let value = Value::Text(String::from_utf8_lossy(bytes.unwrap_or_default()));
-                columns.push(None, plans, Partial { value, skipped: None }, bytes)
+                let (size, has_error) = columns.push(None, plans, Partial { value, skipped: None }, bytes);
+                (size, self.decoded(has_error))
             }
             Self::Schema(resolved, plans) => {
                 let id = Some(resolved.id).filter(|id| *id >= 0);
                 match resolved.payload(record, part).and_then(|payload| resolved.decode(&payload)) {
-                    Ok(decoded) => columns.push(id, plans, decoded, bytes),
-                    Err(error) => (columns.push_bytes(id, bytes, Some(&error.to_string())), true),
+                    Ok(decoded) => {
+                        let (size, has_error) = columns.push(id, plans, decoded, bytes);
+                        (size, self.decoded(has_error))
+                    }
+                    Err(error) => (columns.push_bytes(id, bytes, Some(&error.to_string())), Decoding::Failed),
                 }
             }
         }

@@ -15,6 +15,7 @@ use crate::format::{Encoder, Format};
 use crate::layout::Layout;
 use crate::memory::WAITING_BYTES;
 use crate::row::Row;
+use crate::row_counts::RowCounts;
 use crate::store::Store;
 use crate::store_types::TempFile;
 
@@ -30,26 +31,20 @@ pub struct Staging {
     partition: TopicPartition,
     /// The typed columns of all its files.
     pub tree: Option<Arc<Tree>>,
-    /// Records whose key or value could not be decoded.
-    pub undecoded: u64,
+    pub counts: RowCounts,
     open: BTreeMap<i64, (Option<PathBuf>, Encoder)>,
     buffered: BTreeMap<i64, Vec<Row>>,
     buffered_bytes: usize,
 }
 
 impl Staging {
-    pub const fn new(
-        format: Format,
-        layout: Layout,
-        partition: TopicPartition,
-        tree: Option<Arc<Tree>>,
-    ) -> Self {
+    pub fn new(format: Format, layout: Layout, partition: TopicPartition, tree: Option<Arc<Tree>>) -> Self {
         Self {
             format,
             layout,
             partition,
             tree,
-            undecoded: 0,
+            counts: RowCounts::default(),
             open: BTreeMap::new(),
             buffered: BTreeMap::new(),
             buffered_bytes: 0,
@@ -67,8 +62,7 @@ impl Staging {
         }
 
         if let Some((_, encoder)) = self.open.get_mut(&period) {
-            self.undecoded += u64::from(encoder.write(row)?);
-            return Ok(());
+            return encoder.write(row, &mut self.counts);
         }
 
         // One late record would otherwise keep its whole batch in memory.

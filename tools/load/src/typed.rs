@@ -20,6 +20,8 @@ use crate::memory::CHUNK_CELLS;
 
 /// Cells of one key or value. A null in a list takes no byte of a record, but a cell in each leaf below it.
 const ROW_CELLS: usize = 4_000_000;
+/// DuckDB fails a query that compares a date with a timestamp, unless microseconds can express that date.
+const DAYS_MAX: u32 = 100_000_000;
 
 #[derive(Debug, thiserror::Error)]
 #[error("it would fill more than {ROW_CELLS} cells")]
@@ -230,7 +232,7 @@ impl Cells {
             }
             (Leaf::Float, Value::Int(number)) => bits(double(&number.to_string())?),
             (Leaf::Float, Value::Number(text)) => bits(double(text)?),
-            (Leaf::Date, Value::Date(days)) => (*days).into(),
+            (Leaf::Date, Value::Date(days)) if days.unsigned_abs() <= DAYS_MAX => (*days).into(),
             (Leaf::Timestamp { .. }, Value::Timestamp { seconds, nanos, .. }) => {
                 seconds.checked_mul(1_000_000)?.checked_add((nanos / 1_000).into())?
             }
@@ -419,6 +421,12 @@ fn primitive(name: &str, leaf: Leaf, repetition: Repetition) -> Result<TypePtr, 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_absurd_date_does_not_fit() {
+        let fits = |days| Cells::default().convert(Leaf::Date, &Value::Date(days)).is_some();
+        assert_eq!([i32::MIN, -719_162, 2_932_897, i32::MAX].map(fits), [false, true, true, false]);
+    }
 
     #[test]
     fn an_integer_is_not_rounded_into_a_float_column() {

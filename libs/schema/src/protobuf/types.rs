@@ -270,6 +270,7 @@ impl Types {
             Type::Bool => Shape::Bool,
             Type::Double | Type::Float => Shape::Float,
             Type::Uint64 | Type::Fixed64 => Shape::Unsigned,
+            Type::Uint32 | Type::Fixed32 => Shape::Unsigned32,
             Type::String | Type::Enum => Shape::Text,
             Type::Bytes => Shape::Bytes,
             Type::Message | Type::Group => self.message_shape(field.target, within, count),
