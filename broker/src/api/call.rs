@@ -136,6 +136,10 @@ pub async fn begin(
             Ok(AttemptOutcome::Paused(rest)) => {
                 return throttling::timed_progress(context.throttle, rest.await).holding(limit.into_room());
             }
+            Ok(AttemptOutcome::AwaitsSlowCodec(resume)) => {
+                let rest = resume(permit.take());
+                return throttling::timed_progress(context.throttle, rest.await).holding(limit.into_room());
+            }
             Ok(AttemptOutcome::AwaitsLeadership(partitions)) => {
                 Box::pin(leader_change::wait(broker, partitions)).await;
                 is_final = true;
@@ -157,13 +161,17 @@ pub async fn begin(
     }
 }
 
+type PausedProduce = Pin<Box<dyn Future<Output = HandlerResult> + Send>>;
+
 /// How far a handler has come with a request that was admitted.
 pub(super) enum AttemptOutcome {
     /// The request's first phase is done.
     Begun(HandlerResult),
     /// A Produce request must wait before it appends, for slow validation or for the disk. The future does
     /// the append, and the connection begins no later request until the future has completed.
-    Paused(Pin<Box<dyn Future<Output = HandlerResult> + Send>>),
+    Paused(PausedProduce),
+    /// As `Paused`, for a Produce request that takes its reservation in the memory budget along.
+    AwaitsSlowCodec(Box<dyn FnOnce(Option<Permit>) -> PausedProduce + Send>),
     /// This broker may just have been elected leader of these partitions, so wait for the metadata and retry.
     AwaitsLeadership(Vec<Arc<Partition>>),
     /// This partition is switching to another log directory, so retry after the switch.

@@ -3,10 +3,11 @@
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use loggos_budget::Lane;
 use loggos_protocol::kafka::StrBytes;
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -43,6 +44,8 @@ pub struct ApiConnection {
     pub(super) is_sent_away: AtomicBool,
     /// Whether the client has fetched with a rack id, and so may be reading from a follower.
     pub(super) is_rack_consumer: AtomicBool,
+    /// Whether a Produce request has waited for a slow codec, which the next one will probably do too.
+    has_slow_codec: AtomicBool,
     pub(super) order: RequestOrder,
     pub(crate) producer_order: Arc<ProducerOrder>,
     pub(super) fetch_sessions: FetchSessions,
@@ -81,6 +84,7 @@ impl ApiConnection {
             knows_silent: KnownSilences::default(),
             is_sent_away: AtomicBool::new(false),
             is_rack_consumer: AtomicBool::new(false),
+            has_slow_codec: AtomicBool::new(false),
             order: RequestOrder::default(),
             producer_order: Arc::default(),
             fetch_sessions: FetchSessions::default(),
@@ -120,6 +124,21 @@ impl ApiConnection {
     pub fn set_identity(&self, identity: ClientIdentity) {
         self.client.set_user(identity.principal.to_string());
         *self.login.lock() = ConnectionLogin { identity: Arc::new(identity), access: None };
+    }
+
+    pub(super) fn note_slow_codec(&self) {
+        self.has_slow_codec.store(true, Ordering::Relaxed);
+    }
+
+    /// The lane of the memory budget in which the next Produce request queues.
+    #[inline]
+    pub(crate) fn take_produce_lane(&self) -> Lane {
+        if !self.has_slow_codec.load(Ordering::Relaxed) {
+            return Lane::Produce;
+        }
+
+        self.has_slow_codec.store(false, Ordering::Relaxed);
+        Lane::SlowCodec
     }
 
     /// A ticket for a Produce with so many `batches`.

@@ -71,8 +71,8 @@ pub(crate) use memory_lease::MemoryLease;
 pub use names::detached;
 pub use old_versions::begin_older;
 pub use old_versions::converted_response::ConvertedResponse;
-pub(crate) use produce::checks::ValidationPool;
 pub use produce::schema_validation::{RecordCheck, SchemaValidator, SchemaViolation};
+pub(crate) use produce::validation_pool::ValidationPool;
 use table::ServedRequest;
 pub use throttling::throttle_time;
 

@@ -23,6 +23,8 @@ const PLAIN_SPEEDUP: usize = 8;
 /// The assumed compression ratio, which few batches exceed. So the network thread seldom begins a validation
 /// that must be abandoned for exceeding the [`InlineValidationBudget`].
 const EXPECTED_RATIO: usize = 8;
+/// Starting a compressor takes about as long as decompressing this many bytes.
+const COMPRESSOR_START_BYTES: usize = 32 << 10;
 
 const NO_KEY: &str = "Compacted topic cannot accept message without key";
 
@@ -127,25 +129,60 @@ impl InvalidRecords<'_> {
     }
 }
 
+/// How fast a codec compresses at its level.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum CodecSpeed {
+    /// Hundreds of megabytes a second. Work that compresses nothing counts as fast too.
+    Fast,
+    Moderate,
+    Slow,
+    /// A few megabytes a second.
+    Slowest,
+}
+
+impl CodecSpeed {
+    pub const COUNT: usize = Self::Slowest as usize + 1;
+
+    const fn of(setting: CompressionSetting) -> Self {
+        match (setting.codec, setting.level) {
+            (Compression::Zstd, Some(16..)) => Self::Slowest,
+            (Compression::Zstd, Some(10..)) | (Compression::Gzip, Some(7..)) => Self::Slow,
+            (Compression::Zstd, Some(5..)) | (Compression::Gzip, _) => Self::Moderate,
+            _ => Self::Fast,
+        }
+    }
+
+    /// About how many bytes can be decompressed in the time that compressing one byte takes.
+    const fn cost_per_byte(self) -> usize {
+        match self {
+            Self::Fast => 8,
+            Self::Moderate => 32,
+            Self::Slow => 128,
+            Self::Slowest => 1024,
+        }
+    }
+}
+
 /// How much of a request may still be validated on the network thread, in decompressed bytes. Within this
 /// budget, validation is too short to delay other connections, and handing the work to another thread would
 /// add much to its cost.
 pub(crate) struct InlineValidationBudget {
     left: usize,
-    decompressed: usize,
+    /// The part of the budget that codecs have used.
+    codec_work: usize,
 }
 
 impl Default for InlineValidationBudget {
     fn default() -> Self {
-        Self { left: QUICK_BYTES, decompressed: 0 }
+        Self { left: QUICK_BYTES, codec_work: 0 }
     }
 }
 
 impl InlineValidationBudget {
-    /// Whether this request has used over a quarter of its budget on decompression. Many such requests in a
-    /// row would occupy the network thread for too long.
-    pub const fn has_decompressed_much(&self) -> bool {
-        self.decompressed > QUICK_BYTES / 4
+    /// Whether this request has used over a quarter of its budget in codecs. Many such requests in a row
+    /// would occupy the network thread for too long.
+    pub const fn has_much_codec_work(&self) -> bool {
+        self.codec_work > QUICK_BYTES / 4
     }
 }
 
@@ -195,7 +232,7 @@ impl AppendPolicy {
     }
 
     /// Validates a batch like [`check`](Self::check), if that is cheap enough for the network thread, and
-    /// deducts the work from `allowance`. Returns `None` if the batch needs recompression, or more work than
+    /// deducts the work from `allowance`. Returns `None` if the batch may expand, or needs more work than
     /// `allowance` has left.
     #[inline]
     pub fn check_quickly(
@@ -212,16 +249,39 @@ impl AppendPolicy {
 
         let is_compressed = batch.header.compression() != Ok(Compression::None);
         let completes_copy = self.is_copy && is_compressed && !batch.header.has_max_timestamp();
-        if completes_copy || self.recompresses(&batch.header) {
+        if completes_copy {
             return None;
         }
 
-        let checked = if is_compressed && !self.is_copy {
+        let checked = if self.recompresses(&batch.header) {
+            self.compress_quickly(&mut batch, now, allowance)?
+        } else if is_compressed && !self.is_copy {
             self.check_compressed(&mut batch, now, allowance)?
         } else {
             self.check_payload(&mut batch, now)
         };
         Some(checked.map(|()| batch))
+    }
+
+    /// Checks a batch and converts it to the topic's codec; `None` if that takes more than `allowance` has
+    /// left. A compressed batch is never converted here, because nothing would count the bytes that it gains.
+    #[cold]
+    #[inline(never)]
+    fn compress_quickly(
+        &self,
+        batch: &mut Batch,
+        now: Timestamp,
+        allowance: &mut InlineValidationBudget,
+    ) -> Option<Result<(), BatchRejection>> {
+        if batch.header.compression() != Ok(Compression::None) {
+            return None;
+        }
+
+        let cost_per_byte = CodecSpeed::of(self.compression?).cost_per_byte();
+        let cost = batch.len().saturating_mul(cost_per_byte).saturating_add(COMPRESSOR_START_BYTES);
+        allowance.left = allowance.left.checked_sub(cost)?;
+        allowance.codec_work += cost;
+        Some(self.check_payload(batch, now))
     }
 
     /// Checks the records of a compressed batch; `None` if they may be larger than `allowance` has left.
@@ -244,7 +304,7 @@ impl AppendPolicy {
             Err(error) => (Some(Err(error.into())), limit),
         };
         allowance.left -= record_bytes.max(expected_bytes);
-        allowance.decompressed += record_bytes;
+        allowance.codec_work += record_bytes;
         checked
     }
 
@@ -253,6 +313,16 @@ impl AppendPolicy {
     pub fn may_expand(&self, bytes: &[u8]) -> bool {
         BatchHeader::decode(bytes)
             .is_ok_and(|header| header.compression() != Ok(Compression::None) && self.recompresses(&header))
+    }
+
+    /// The speed of the codec that the batch in `bytes` must be converted to, if any.
+    pub fn codec_speed(&self, bytes: &[u8]) -> CodecSpeed {
+        match self.compression {
+            Some(target) if BatchHeader::decode(bytes).is_ok_and(|header| self.recompresses(&header)) => {
+                CodecSpeed::of(target)
+            }
+            _ => CodecSpeed::Fast,
+        }
     }
 
     /// If the topic is a mirror's destination, marks a batch with a positive base offset as one that must be
@@ -384,7 +454,18 @@ mod tests {
 
         let zstd = with_codec(CompressionType::Zstd, AppendOffsets::Assigned);
         assert_eq!(quick_checks(zstd, Compression::Zstd, 100_000), 20);
-        assert_eq!(quick_checks(zstd, Compression::None, 1), 0);
+        assert_eq!(quick_checks(zstd, Compression::None, 1), 62);
+        assert_eq!(quick_checks(zstd, Compression::Lz4, 1), 0);
+
+        let compression = Some(CompressionSetting { codec: Compression::Zstd, level: Some(19) });
+        let slowest = AppendPolicy { compression, ..plain() };
+        assert_eq!(quick_checks(slowest, Compression::None, 1), 20);
+        assert_eq!(quick_checks(slowest, Compression::None, 2000), 0);
+        let speed = |codec| slowest.codec_speed(&batch(codec, 1, 15).to_bytes());
+        assert_eq!(
+            [Compression::None, Compression::Zstd].map(speed),
+            [CodecSpeed::Slowest, CodecSpeed::Fast]
+        );
     }
 
     #[test]

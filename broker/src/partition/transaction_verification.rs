@@ -16,7 +16,7 @@ use crate::log::ProducerState;
 /// remembers a producer's last marker far longer, so a marker within this time is always noticed.
 pub const GUARD_VALIDITY_MS: i64 = 2_000;
 /// The most batches of one producer that may wait for a transaction verification. Their bytes count against
-/// their connection's memory limit.
+/// the memory budget for requests.
 const PARKED_MAX: usize = 64;
 
 /// The state of a partition just before a verification request, to detect that the response is outdated.

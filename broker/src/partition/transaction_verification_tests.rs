@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
+use loggos_budget::{Budget, Lane};
 use loggos_disk_sim::{Faults, SimDisk};
 use loggos_protocol::batch::{BatchBuilder, BatchOptions, BatchProducer, Marker, RecordView};
 use loggos_protocol::ids::*;
@@ -75,6 +76,16 @@ impl Leader {
 
     /// Sends a batch and returns its offset.
     fn send(&self, producer: i64, sequence: i32) -> impl Future<Output = Result<i64, ErrorCode>> + use<> {
+        self.send_grown(producer, sequence, &[])
+    }
+
+    /// Sends a batch that has gained `growth` in its topic's codec.
+    fn send_grown(
+        &self,
+        producer: i64,
+        sequence: i32,
+        growth: &[u8],
+    ) -> impl Future<Output = Result<i64, ErrorCode>> + use<> {
         let producer = Some(BatchProducer {
             id: ProducerId::new(producer),
             epoch: self.producer_epoch,
@@ -82,7 +93,8 @@ impl Leader {
         });
         let mut batch =
             BatchBuilder::new(BatchOptions { producer, transactional: true, ..BatchOptions::default() });
-        batch.push(&RecordView::default());
+        batch.push(&RecordView { value: Some(growth), ..RecordView::default() });
+        let batch = batch.build();
         let requests = self.requests.clone();
         let verify = Box::new(move || {
             let (verification, response) = oneshot::channel();
@@ -90,7 +102,8 @@ impl Leader {
             response.map(Result::unwrap).boxed()
         });
         let batch = TransactionalBatch {
-            batch: batch.build(),
+            sent_bytes: batch.len() - growth.len(),
+            batch,
             acks: Acks::All,
             restarts_sequence: false,
             verify,
@@ -156,6 +169,29 @@ async fn no_batch_overtakes_one_whose_coordinator_was_unavailable() {
         leader.verification().await.send(Ok(())).unwrap();
         assert_eq!(sent.await, expected);
     }
+}
+
+#[tokio::test]
+async fn an_expanded_batch_waits_only_if_the_budget_has_room_and_is_not_overtaken() {
+    let mut leader = Leader::new();
+    let growth = [0; 1000];
+    let budget = Budget::of_process();
+    let full = budget.charge(Lane::Expansion, budget.limit());
+
+    assert_eq!(leader.send_grown(1, 0, &growth).await, Err(RETRY_BATCH));
+    let ordinary = leader.send(1, 1);
+    assert_eq!(leader.send_grown(1, 2, &growth).await, Err(RETRY_BATCH));
+    leader.verification().await.send(Ok(())).unwrap();
+    assert_eq!(ordinary.await, Err(RETRY_BATCH));
+
+    drop(full);
+    let retried = leader.send_grown(1, 0, &growth);
+    leader.verification().await.send(Ok(())).unwrap();
+    assert_eq!(retried.await, Ok(0));
+
+    // In an open transaction, no batch waits.
+    let _full = budget.charge(Lane::Expansion, budget.limit());
+    assert_eq!(leader.send_grown(1, 1, &growth).await, Ok(1));
 }
 
 #[tokio::test]

@@ -208,7 +208,7 @@ impl ConnectionReader<'_, '_> {
 
         let mut lane = None;
         if len > SMALL_BYTES && is_client {
-            lane = Some(if is_produce { Lane::Produce } else { Lane::Broker });
+            lane = Some(if is_produce { self.connection.take_produce_lane() } else { Lane::Broker });
             let client_id = || diagnosis::client_id(head).unwrap_or_default();
             if let Some(wait) = api::throttle_time(self.context, self.connection, client_id, is_produce) {
                 Box::pin(sleep(wait)).await;

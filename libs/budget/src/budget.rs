@@ -19,6 +19,8 @@ loggos_metrics::declare! {
 const DEFAULT_BYTES: usize = 32 << 20;
 /// A lane may always use one part in so many of the limit.
 const GUARANTEED_PART: usize = 8;
+/// Permits may move into a lane until it holds so many times the limit.
+const MOVED_LIMITS_MAX: usize = 2;
 /// Four batches of Java's default `batch.size`.
 const SHORT_PRODUCE_BYTES: usize = 64 << 10;
 const SHORT_COORDINATOR_BYTES: usize = 4 << 10;
@@ -42,10 +44,14 @@ pub enum Lane {
     Conversion,
     /// What a request takes once it is decoded, if it names far more partitions than the cluster has.
     Entries,
+    /// Produce requests that wait for a slow codec. New ones are admitted up to half of the budget.
+    SlowCodec,
+    /// Batches that have grown in their topic's codec, and wait for their transaction's coordinator.
+    Expansion,
 }
 
 impl Lane {
-    const ALL: [Self; 8] = [
+    const ALL: [Self; 10] = [
         Self::Produce,
         Self::Broker,
         Self::Coordinator,
@@ -54,14 +60,20 @@ impl Lane {
         Self::SlowProduce,
         Self::Conversion,
         Self::Entries,
+        Self::SlowCodec,
+        Self::Expansion,
     ];
 
     pub(crate) const fn for_length(self, len: usize) -> Self {
         match self {
-            Self::Produce if len <= SHORT_PRODUCE_BYTES => Self::ShortProduce,
+            Self::Produce | Self::SlowCodec if len <= SHORT_PRODUCE_BYTES => Self::ShortProduce,
             Self::Coordinator if len <= SHORT_COORDINATOR_BYTES => Self::ShortCoordinator,
             _ => self,
         }
+    }
+
+    const fn takes_only_half(self) -> bool {
+        matches!(self, Self::Conversion | Self::SlowCodec)
     }
 
     /// A write to the tree is copied into its command, its vote and the messages to the other servers.
@@ -99,7 +111,7 @@ impl Accounts {
     }
 
     fn admits(&self, lane: Lane) -> bool {
-        if lane == Lane::Conversion && self.held(lane) > self.limit / 2 {
+        if lane.takes_only_half() && self.held(lane) > self.limit / 2 {
             return false;
         }
         self.total() < self.limit || self.held(lane) <= self.limit / GUARANTEED_PART
@@ -162,6 +174,15 @@ impl Budget {
             state.charged_short += permit.bytes;
         }
         permit
+    }
+
+    /// A permit if the lane has room now.
+    pub fn try_acquire(&'static self, lane: Lane, bytes: usize) -> Option<Permit> {
+        let mut state = self.state.lock();
+        if !state.admits(lane) {
+            return None;
+        }
+        Some(self.grant(&mut state, lane, bytes))
     }
 
     /// Waits for the earlier requests of the lane, and for room. It is safe to cancel.
@@ -238,6 +259,28 @@ impl Budget {
     }
 }
 
+impl Permit {
+    /// Counts the bytes against `lane` from now on, so that their former lane admits other requests. Returns
+    /// false if `lane` is too full, because moves would otherwise let any number of requests in.
+    pub fn move_to(&mut self, lane: Lane) -> bool {
+        if self.lane == Some(lane) {
+            return true;
+        }
+
+        let budget = self.budget;
+        let mut state = budget.state.lock();
+        if state.used[lane as usize] >= state.limit.saturating_mul(MOVED_LIMITS_MAX) {
+            return false;
+        }
+        let moved = budget.grant(&mut state, lane, self.bytes);
+
+        // The former permit is dropped, which needs the lock.
+        drop(state);
+        *self = moved;
+        true
+    }
+}
+
 impl Drop for Permit {
     fn drop(&mut self) {
         let mut state = self.budget.state.lock();
@@ -276,6 +319,20 @@ mod tests {
         assert_eq!(admitted(), [true; 2]);
     }
 
+    #[test]
+    fn requests_that_move_to_another_lane_are_bounded_and_stop_only_that_lane() {
+        let budget: &Budget = Box::leak(Box::new(Budget::new(800)));
+        let moved = Vec::from_iter(std::iter::from_fn(|| {
+            let mut permit = budget.try_acquire(Lane::Produce, 200).expect("its lane is empty");
+            permit.move_to(Lane::SlowCodec).then_some(permit)
+        }));
+        assert_eq!(moved.len(), 8);
+        assert!(budget.try_acquire(Lane::SlowCodec, 1).is_none());
+
+        drop(moved);
+        assert_eq!(budget.state.lock().total(), 0);
+    }
+
     proptest! {
         #[test]
         fn lanes_are_bounded_in_order_and_never_stop_each_other(
@@ -305,10 +362,10 @@ mod tests {
                 let used: usize = Lane::ALL.map(Some).map(of).iter().sum();
                 prop_assert_eq!(budget.state.lock().total(), used + of(None));
                 prop_assert!(of(None) <= 400 && used <= 800 + (Lane::ALL.len() - 1) * 100 + Lane::ALL.len() * 300);
-                let converted = of(Some(Lane::Conversion));
-                let is_full = |lane| used + of(None) >= 800 || (lane == Lane::Conversion && converted > 400);
+                let has_half = |lane: Lane| lane.takes_only_half() && of(Some(lane)) > 400;
+                let is_full = |lane| used + of(None) >= 800 || has_half(lane);
                 prop_assert!(blocked.iter().all(|lane| of(Some(*lane)) > 100 && is_full(*lane)));
-                prop_assert!(converted <= 400 + 300);
+                prop_assert!(of(Some(Lane::Conversion)).max(of(Some(Lane::SlowCodec))) <= 400 + 300);
             }
         }
     }

@@ -27,6 +27,7 @@ use super::{
     ApiConnection, BrokerContext, ConvertedResponse, HandlerResult, RequestSource, ResponseAction, throttling,
 };
 use crate::log::LogSlice;
+use crate::partition::append_policy::CodecSpeed;
 use crate::rejection_log::{self, ClientRejection, RejectionKind};
 use crate::security::{ClientAccess, ConnectionThrottle, Enforcement};
 use converted_response::{ChargedFrame, FrameRebuilder, STEP_BYTES};
@@ -135,7 +136,7 @@ impl Converter {
 
         let sent_bytes = request.body.len();
         let converter = self.clone();
-        let (upgraded, downgrade) = self.on_pool(move || converter.upgrade(&request)).await??;
+        let (upgraded, downgrade) = self.on_pool(sent_bytes, move || converter.upgrade(&request)).await??;
         let upgraded_bytes = upgraded.body.len();
 
         // The converted batches replace the original message sets in memory. So replace the request's
@@ -244,7 +245,7 @@ impl Converter {
                 }
                 let loaded = off_pool(|| load(parts)).await?;
                 let convert = move || fetch.add_read(loaded).map(|used| (fetch, used));
-                let (converted, used) = self.on_pool(convert).await??;
+                let (converted, used) = self.on_pool(stored_bytes, convert).await??;
                 fetch = converted;
                 used
             };
@@ -282,19 +283,21 @@ impl Converter {
         let _room = acquire_room(recipe.room(stored_bytes)).await;
 
         let loaded = off_pool(move || Vec::from_iter(sources.iter().map(read_slice))).await.ok()?;
-        let frame = self.on_pool(move || recipe.build(&loaded)).await.ok()??;
+        let frame = self.on_pool(stored_bytes, move || recipe.build(&loaded)).await.ok()??;
         Some(ChargedFrame::new(frame))
     }
 
-    /// Runs `work` off the network threads, and charges its time to the client's `request_percentage`.
+    /// Runs `work`, which converts `bytes`, off the network threads, and charges its time to the client's
+    /// `request_percentage`.
     async fn on_pool<T: Send + 'static>(
         &self,
+        bytes: usize,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, ConversionFailure> {
         let throttle = self.throttle.clone();
         self.broker
             .validation
-            .run(move || throttling::timed(&throttle, work))
+            .run(CodecSpeed::Fast, bytes, move || throttling::timed(&throttle, work))
             .await
             .ok_or(ConversionFailure::LostThread)
     }

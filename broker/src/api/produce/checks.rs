@@ -4,7 +4,7 @@
 //! The connection begins no other request during the checks, so slow checks can't reorder batches.
 
 use std::ops::Range;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -14,21 +14,18 @@ use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::produce_in_place::Target;
 use loggos_registry::clock;
 use loggos_registry::lease::Moment;
-use tokio::sync::{Semaphore, SemaphorePermit};
 
-use super::schema_validation::{self, SchemaValidator};
+use super::schema_validation;
+use super::validation_pool::ValidationPool;
 use crate::api::{RequestContext, throttling};
 use crate::partition::append_policy::{
-    AppendPolicy, BatchRejection, BatchValidation, InlineValidationBudget, NAMED_MAX,
+    AppendPolicy, BatchRejection, BatchValidation, CodecSpeed, InlineValidationBudget, NAMED_MAX,
 };
 use crate::partition::{Partition, RETRY_BATCH};
 
 /// How long a Produce request waits for the schema validator to load newly registered schemas, when a record
 /// names a schema that this broker doesn't know.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
-/// The pool has a thread for each processor, within these bounds.
-const THREADS_MIN: usize = 2;
-const THREADS_MAX: usize = 16;
 /// How long one request's batches are validated on a pool thread at a stretch. The remaining batches then
 /// queue behind other requests.
 const TIME_SLICE: Duration = Duration::from_millis(20);
@@ -36,55 +33,24 @@ const TIME_SLICE: Duration = Duration::from_millis(20);
 /// many bytes, its remaining batches that could grow get a retriable error.
 const GROWTH_BYTES_MAX: usize = 32 << 20;
 
-/// The thread pool for slow record checks, and the schema validator once the broker has been given one.
-pub(crate) struct ValidationPool {
-    pub validator: OnceLock<Arc<dyn SchemaValidator>>,
-    threads: Arc<Semaphore>,
-    /// Limits the requests that recompress at the same time, because the request memory budget doesn't count
-    /// the bytes by which their batches grow.
-    expansions: Semaphore,
-}
-
-impl Default for ValidationPool {
-    fn default() -> Self {
-        let threads =
-            std::thread::available_parallelism().map_or(1, usize::from).clamp(THREADS_MIN, THREADS_MAX);
-        Self {
-            validator: OnceLock::new(),
-            threads: Arc::new(Semaphore::new(threads)),
-            expansions: Semaphore::new(threads),
-        }
-    }
-}
-
-impl ValidationPool {
-    /// Waits for one of the few permits to recompress batches, which a request needs if its batches [may
-    /// grow](ProduceChecks::may_expand) in the topic's codec. The caller must hold the permit until the
-    /// append, because the permits bound the memory for that growth.
-    pub(super) async fn expansion_turn(&self) -> SemaphorePermit<'_> {
-        self.expansions.acquire().await.expect("nothing closes the semaphore")
-    }
-
-    /// Runs `work` on the pool. Returns `None` if the work panicked or was cancelled.
-    pub(crate) async fn run<T: Send + 'static>(
-        &self,
-        work: impl FnOnce() -> T + Send + 'static,
-    ) -> Option<T> {
-        let permit = Arc::clone(&self.threads).acquire_owned().await.ok()?;
-        let work = move || {
-            let _permit = permit;
-            work()
-        };
-        tokio::task::spawn_blocking(work).await.ok()
-    }
-}
-
 /// The records that a Produce request carries for one partition, and the local replica that they are for.
 pub(super) struct ProducePartition {
     pub target: Target,
     /// Where the records are in the request's body.
     pub records: Range<usize>,
     pub candidate: Result<AppendCandidate, UnservedReason>,
+}
+
+impl ProducePartition {
+    /// The speed of the codec that the batch has yet to be converted to, if any.
+    fn codec_speed(&self, body: &[u8]) -> CodecSpeed {
+        match &self.candidate {
+            Ok(AppendCandidate { policy, state: CheckStage::Unchecked, .. }) => {
+                policy.codec_speed(&body[self.records.clone()])
+            }
+            _ => CodecSpeed::Fast,
+        }
+    }
 }
 
 /// Why a partition of a Produce request has no replica to append to.
@@ -194,6 +160,23 @@ impl ProduceChecks {
         })
     }
 
+    /// The speed of the slowest codec that an unchecked batch must be converted to.
+    pub(super) fn codec_speed(&self) -> CodecSpeed {
+        let speeds = self.batches.iter().map(|batch| batch.codec_speed(&self.body));
+        speeds.max().unwrap_or(CodecSpeed::Fast)
+    }
+
+    /// Gives the batches that would wait for a slow codec a retriable error.
+    pub(super) fn refuse_slow_codecs(&mut self) {
+        for batch in &mut self.batches {
+            if batch.codec_speed(&self.body) >= CodecSpeed::Slow
+                && let Ok(candidate) = &mut batch.candidate
+            {
+                candidate.state = CheckStage::Checked(Err(codec_overloaded()));
+            }
+        }
+    }
+
     /// Runs the checks that are cheap enough for the network thread. Schemas are validated later.
     pub(super) fn begin(&mut self) {
         for ProducePartition { records, candidate, .. } in &mut self.batches {
@@ -238,6 +221,8 @@ impl ProduceChecks {
             CheckStage::ViolatesSchemas(..) | CheckStage::Checked(_) => false,
         });
 
+        let speed = self.codec_speed();
+        let bytes = self.body.len();
         let mut next = 0;
         while next < self.batches.len() {
             let validation = Arc::clone(&context.validation);
@@ -246,7 +231,7 @@ impl ProduceChecks {
                 let next = throttling::timed(&throttle, || self.check_from(next, &validation));
                 (next, self)
             };
-            (next, self) = if is_slow { context.validation.run(work).await? } else { work() };
+            (next, self) = if is_slow { context.validation.run(speed, bytes, work).await? } else { work() };
         }
         Some(self)
     }
@@ -290,6 +275,13 @@ impl ProduceChecks {
             }
         }
         self.batches.len()
+    }
+}
+
+fn codec_overloaded() -> BatchRejection {
+    BatchRejection {
+        remedy: Some("lower the topic's compression level, or let the producer compress with its codec"),
+        ..BatchRejection::new(RETRY_BATCH, "too many batches wait for the topic's compression.type")
     }
 }
 

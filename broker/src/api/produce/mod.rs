@@ -2,15 +2,20 @@
 //! after the flushes that `acks` requires. See the section "Walk 1: a produced batch" of
 //! docs/ARCHITECTURE.md.
 
-pub(super) mod checks;
+mod checks;
+mod fair_semaphore;
 mod response;
 pub(super) mod schema_validation;
 mod transaction;
+pub(super) mod validation_pool;
 
 use std::fmt;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt;
+use loggos_budget::{Lane, Permit};
 use loggos_protocol::acl::Operation::Write;
 use loggos_protocol::acl::Resource;
 use loggos_protocol::batch::BatchHeader;
@@ -29,7 +34,7 @@ use crate::blocking::blocking_if;
 use crate::log::{LogId, with_one_wakeup};
 use crate::log_dirs::{OnlineDirectory, ReplicaKey};
 use crate::offsets_topic;
-use crate::partition::append_policy::{AppendPolicy, BatchRejection};
+use crate::partition::append_policy::{AppendPolicy, BatchRejection, CodecSpeed};
 use crate::partition::{Acks, AppendParams, AppendedBatch, Partition};
 use checks::{AppendCandidate, CheckStage, ProduceChecks, ProducePartition, UnservedReason};
 use response::{ProduceResponse, TransactionalAppend};
@@ -71,10 +76,38 @@ pub(super) fn begin(call: &RequestAttempt<'_>) -> Result<AttemptOutcome, Admissi
 
     blocking_if(checks.batches.len() > INLINE_PARTITIONS, || checks.begin());
     let must_wait = context.table.dirs().open.iter().any(|dir| is_delayed_by(dir, &checks));
-    if checks.is_complete() && !must_wait && !checks.quick.has_decompressed_much() {
+    if checks.is_complete() && !must_wait && !checks.quick.has_much_codec_work() {
         return Ok(AttemptOutcome::Begun(append_all(context, &terms, checks)));
     }
-    Ok(AttemptOutcome::Paused(Box::pin(check_and_append(context.clone(), terms, checks))))
+    Ok(pause(context.clone(), terms, checks))
+}
+
+#[inline(never)]
+fn pause(context: RequestContext, terms: ProduceParams, checks: ProduceChecks) -> AttemptOutcome {
+    if checks.codec_speed() < CodecSpeed::Slow {
+        return AttemptOutcome::Paused(Box::pin(check_and_append(context, terms, checks)));
+    }
+
+    let resume = move |permit| await_slow_codec(context, terms, checks, permit).boxed();
+    AttemptOutcome::AwaitsSlowCodec(Box::new(resume))
+}
+
+/// As [`check_and_append`], for a request that may wait for seconds. The request's memory moves to a lane of
+/// its own, where the connection's next request queues too, so that other producers' requests are still read.
+async fn await_slow_codec(
+    context: RequestContext,
+    terms: ProduceParams,
+    mut checks: ProduceChecks,
+    mut permit: Option<Permit>,
+) -> HandlerResult {
+    context.connection.note_slow_codec();
+
+    // A producer with `acks=0` would not send a refused batch again, so its request waits in its lane.
+    let has_room = permit.as_mut().is_none_or(|permit| permit.move_to(Lane::SlowCodec));
+    if !has_room && terms.acks != Acks::None {
+        checks.refuse_slow_codecs();
+    }
+    check_and_append(context, terms, checks).await
 }
 
 /// Finishes checking and appending for a request that must wait for slow checks or a backlogged disk.
@@ -83,7 +116,7 @@ async fn check_and_append(
     terms: ProduceParams,
     mut checks: ProduceChecks,
 ) -> HandlerResult {
-    if checks.quick.has_decompressed_much() {
+    if checks.quick.has_much_codec_work() {
         tokio::task::yield_now().await;
     }
 
@@ -92,7 +125,8 @@ async fn check_and_append(
         // Wait for the disks before taking the permit to recompress batches. Only a few such permits exist,
         // so a request must not hold one while it waits for a slow disk.
         wait_for_disks(&context, &mut checks).await;
-        _expansion_turn = Some(context.validation.expansion_turn().await);
+        let turn = context.validation.expansion_turn(checks.codec_speed(), checks.body.len());
+        _expansion_turn = Some(turn.await);
     }
 
     if !checks.is_complete() {
@@ -297,7 +331,7 @@ impl ProduceAppender<'_> {
     fn take(&mut self, ProducePartition { target, records, candidate }: ProducePartition) {
         let (rejection, partition) = match candidate {
             Ok(AppendCandidate { partition, policy, state }) => {
-                match self.append(&target, &partition, &policy, state) {
+                match self.append(&target, &partition, &policy, state, &records) {
                     Ok(AcceptedBatch::Plain(appended)) => {
                         return self.response.add_appended(target, appended);
                     }
@@ -331,9 +365,13 @@ impl ProduceAppender<'_> {
         partition: &Arc<Partition>,
         policy: &AppendPolicy,
         state: CheckStage,
+        sent: &Range<usize>,
     ) -> Result<AcceptedBatch, BatchRejection> {
         let Self { context, terms, params, response, .. } = self;
-        let transaction = terms.transaction.as_ref().map_err(|code| *code)?.as_ref();
+        if let Err(code) = &terms.transaction {
+            return Err((*code).into());
+        }
+
         let mut batch = state.into_batch(partition)?;
         partition.replica.check_responsive()?;
         policy.imply_offset(&mut batch.header);
@@ -342,8 +380,7 @@ impl ProduceAppender<'_> {
 
         let waiter = response.next_waiter();
         let accepted = if batch.header.is_transactional() {
-            let batch =
-                ProduceTransaction::batch(transaction, context, target, partition, batch, terms.acks)?;
+            let batch = ProduceTransaction::batch(terms, context, target, partition, batch, sent.len())?;
             AcceptedBatch::Transactional(partition.appender.append_transactional(batch, waiter))
         } else {
             let order = context.connection.producer_order.of(target);

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use futures::FutureExt;
-use loggos_budget::{Budget, Lane, SMALL_BYTES};
 use loggos_protocol::batch::{Batch, BatchHeader};
 use loggos_protocol::ids::{ProducerId, TransactionalId};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::produce_in_place::Target;
 
+use super::ProduceParams;
 use super::checks::ProducePartition;
 use crate::api::{BrokerContext, RequestContext};
 use crate::partition::append_policy::BatchRejection;
@@ -47,21 +47,21 @@ impl ProduceTransaction {
 
     /// Prepares a transactional batch for [`crate::partition::Appender::append_transactional`].
     pub(super) fn batch(
-        transaction: Option<&Self>,
+        terms: &ProduceParams,
         context: &RequestContext,
         target: &Target,
         partition: &Partition,
         batch: Batch,
-        acks: Acks,
+        sent_bytes: usize,
     ) -> Result<TransactionalBatch, BatchRejection> {
         let rejected = |code, why: &str| Err(BatchRejection::new(code, why));
-        let Some(transaction) = transaction else {
+        let Ok(Some(transaction)) = &terms.transaction else {
             return rejected(
                 ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
                 "the request has no transactional id",
             );
         };
-        if acks == Acks::None {
+        if terms.acks == Acks::None {
             return rejected(ErrorCode::INVALID_REQUIRED_ACKS, "a transaction needs acknowledgements");
         }
         if batch.header.has_given_offset() {
@@ -71,7 +71,8 @@ impl ProduceTransaction {
         let verify = transaction.verifier(context, partition, &batch.header);
         Ok(TransactionalBatch {
             batch,
-            acks,
+            sent_bytes,
+            acks: terms.acks,
             restarts_sequence: transaction.version >= ADDS_PARTITIONS,
             verify,
             order: Arc::clone(&context.connection.producer_order),
@@ -92,13 +93,7 @@ impl ProduceTransaction {
         let participant = Participant::Partition(partition.topic().clone(), partition.id());
         let mode = if version >= ADDS_PARTITIONS { EnlistMode::Add } else { EnlistMode::Verify };
 
-        // Reserve memory for a large batch separately. The request's own reservation ends when its handler
-        // returns, but the batch may stay in memory longer, while it waits for the transaction coordinator.
-        let bytes = header.total_len();
-        let permit = (bytes > SMALL_BYTES).then(|| Budget::of_process().charge(Lane::Produce, bytes));
-
         Box::new(move || {
-            let _held = &permit;
             let transactions = Arc::clone(&transactions);
             let id = id.clone();
             let participant = participant.clone();

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use loggos_budget::{Budget, Lane, Permit, SMALL_BYTES};
 use loggos_protocol::batch::{Batch, Marker};
 use loggos_protocol::ids::{LeaderEpoch, ProducerId, Sequence, Timestamp};
 use loggos_protocol::kafka::ErrorCode;
@@ -25,6 +26,8 @@ use crate::partition::transaction_verification::VerificationGuard;
 
 /// How long a batch waits for verification by the transaction coordinator.
 const VERIFICATION_TIMEOUT: Duration = Duration::from_secs(5);
+/// A batch counts as expanded if its topic's codec has made it over so many times as large as it was sent.
+const EXPANDED_RATIO: usize = 2;
 /// The error code for a batch that can't be verified now. Every client retries this code, and Kafka also
 /// returns it when the transaction coordinator is unavailable.
 pub const RETRY_BATCH: ErrorCode = ErrorCode::NOT_ENOUGH_REPLICAS;
@@ -34,6 +37,8 @@ pub type TransactionVerifier = Box<dyn Fn() -> BoxFuture<'static, Result<(), Err
 
 pub struct TransactionalBatch {
     pub batch: Batch,
+    /// The batch's size in the request, before any conversion to the topic's codec.
+    pub sent_bytes: usize,
     pub acks: Acks,
     /// Whether the producer's sequence numbers restart at 0 in each transaction, as in transaction version 2
     /// (KIP-890).
@@ -52,6 +57,20 @@ pub(super) struct UnverifiedBatch {
     waiter: AckWaiter,
     deadline: Instant,
     reply: oneshot::Sender<Result<AppendedBatch, ErrorCode>>,
+    _memory: Option<Permit>,
+}
+
+impl TransactionalBatch {
+    /// Counts the batch in the memory budget while it waits, since its request's reservation ends sooner. An
+    /// ordinary batch was admitted with that request. An expanded batch was not, and so needs room.
+    fn reserve_memory(&self) -> Result<Option<Permit>, ErrorCode> {
+        let budget = Budget::of_process();
+        let bytes = self.batch.len();
+        if bytes > self.sent_bytes.saturating_mul(EXPANDED_RATIO) {
+            return budget.try_acquire(Lane::Expansion, bytes).map(Some).ok_or(RETRY_BATCH);
+        }
+        Ok((bytes > SMALL_BYTES).then(|| budget.charge(Lane::Produce, bytes)))
+    }
 }
 
 /// The result of trying to append a transactional batch.
@@ -71,26 +90,36 @@ impl Appender {
     ) -> oneshot::Receiver<Result<AppendedBatch, ErrorCode>> {
         let producer = request.batch.header.producer_id;
         let (reply, result) = oneshot::channel();
-        let deadline = Instant::now() + VERIFICATION_TIMEOUT;
 
         let mut parked = self.parked();
-        if parked.is_blocked(producer) {
-            if let Some(excess) = parked.push(producer, UnverifiedBatch { request, waiter, deadline, reply })
-            {
-                let _ = excess.reply.send(Err(self.reject(&excess.request, RETRY_BATCH)));
+        let is_blocked = parked.is_blocked(producer);
+        let waiter = if is_blocked {
+            waiter
+        } else {
+            match self.attempt(&request, None, waiter) {
+                AppendAttempt::Verify(_, waiter) => waiter,
+                AppendAttempt::Done(appended) => {
+                    let _ = reply.send(appended.map_err(|code| self.reject(&request, code)));
+                    return result;
+                }
             }
-            return result;
-        }
+        };
 
-        match self.attempt(&request, None, waiter) {
-            AppendAttempt::Done(appended) => {
-                let _ = reply.send(appended.map_err(|code| self.reject(&request, code)));
+        let _memory = match request.reserve_memory() {
+            Ok(memory) => memory,
+            Err(code) => {
+                let _ = reply.send(Err(self.reject(&request, code)));
+                return result;
             }
-            AppendAttempt::Verify(_, waiter) => {
-                parked.block(producer);
-                let first = UnverifiedBatch { request, waiter, deadline, reply };
-                tokio::spawn(Arc::clone(self).admit_in_order(first));
-            }
+        };
+        let deadline = Instant::now() + VERIFICATION_TIMEOUT;
+        let unverified = UnverifiedBatch { request, waiter, deadline, reply, _memory };
+
+        if !is_blocked {
+            parked.block(producer);
+            tokio::spawn(Arc::clone(self).admit_in_order(unverified));
+        } else if let Some(excess) = parked.push(producer, unverified) {
+            let _ = excess.reply.send(Err(self.reject(&excess.request, RETRY_BATCH)));
         }
         result
     }
@@ -100,7 +129,7 @@ impl Appender {
     async fn admit_in_order(self: Arc<Self>, first: UnverifiedBatch) {
         let mut next = Some(first);
         let mut rejected = None;
-        while let Some(UnverifiedBatch { request, waiter, deadline, reply }) = next {
+        while let Some(UnverifiedBatch { request, waiter, deadline, reply, _memory }) = next {
             let header = &request.batch.header;
             let result = match rejected {
                 Some((epoch, code)) if epoch == header.producer_epoch => Err(code),
