@@ -9,13 +9,17 @@
 //! | `refresh` | fetches metadata |
 //! | `any_broker` | sends a request to whichever broker responds first |
 //! | `pool` | the connections for each broker and lane |
+//! | `lane_slots` | which of those connections a server's caller gets |
 
 mod any_broker;
 mod cache;
+mod lane_slots;
 mod pool;
 mod refresh;
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -32,13 +36,9 @@ use crate::deadline::bounded;
 use crate::error::ClientError;
 use crate::random::random;
 use crate::warnings::Warnings;
-use pool::LaneSlots;
+use lane_slots::{CallerRequest, LaneSlots};
 
 pub use crate::metadata::{Metadata, Node, PartitionMetadata, TopicMetadata};
-
-/// A broker holds even a fetch without a wait while it reads from its tier, or throttles the client. So
-/// clusters that share their connections have several for fetches.
-const SHARED_FETCH_CONNECTIONS_MAX: usize = 8;
 
 /// The purpose of a connection. Each broker has one of each, because it responds in request order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -55,6 +55,8 @@ pub enum Lane {
 #[derive(Clone, Debug)]
 pub struct Cluster {
     inner: Arc<Inner>,
+    /// See [`Cluster::for_request_from`].
+    request: Option<CallerRequest>,
 }
 
 #[derive(Debug)]
@@ -67,8 +69,6 @@ struct Inner {
     /// One refresh at a time.
     refreshing: Semaphore,
     pool: Arc<ConnectionPool>,
-    /// The most connections for fetches to one broker. A further one is opened only while all are busy.
-    fetch_connections_max: usize,
     /// `None` once warnings are muted.
     warnings: Mutex<Option<Warnings>>,
 }
@@ -81,6 +81,8 @@ struct ConnectionPool {
     /// The broker that last won a `call_any`. It is tried first next time.
     last_responder: Mutex<Option<String>>,
     slots: Mutex<BTreeMap<(String, Lane), LaneSlots>>,
+    /// Numbers the requests of a server's callers.
+    requests: AtomicU64,
     redirect: OnceLock<Redirect>,
 }
 
@@ -112,27 +114,30 @@ impl Cluster {
     /// As [`new`](Self::new), with TLS and a login as `security` says.
     pub fn with_security(config: ClusterConfig, security: Security) -> Self {
         let pool = ConnectionPool { client_id: config.client_id.clone(), ..ConnectionPool::default() };
-        Self::on_pool(config, security, Arc::new(pool), 1)
+        Self::on_pool(config, security, Arc::new(pool))
     }
 
     /// A cluster whose requests carry `client_id`, and use this cluster's connections. It has metadata of its
     /// own, because a server's client id names a user and an address, which decide what a broker shows.
-    ///
-    /// It suits single requests. A fetch that waits for records would keep a connection from the others.
     #[doc(hidden)]
     #[must_use]
     pub fn sharing_connections(&self, client_id: String) -> Self {
         let config = ClusterConfig { client_id, ..self.inner.config.clone() };
         let pool = Arc::clone(&self.inner.pool);
-        Self::on_pool(config, self.inner.security.clone(), pool, SHARED_FETCH_CONNECTIONS_MAX)
+        Self { request: self.request, ..Self::on_pool(config, self.inner.security.clone(), pool) }
     }
 
-    fn on_pool(
-        config: ClusterConfig,
-        security: Security,
-        pool: Arc<ConnectionPool>,
-        fetch_connections_max: usize,
-    ) -> Self {
+    /// This cluster, for one request that a server has got from `address`. No other address uses that
+    /// request's connections while it waits for them. Calls that overlap share one connection to each broker
+    /// for each [`Lane`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn for_request_from(&self, address: IpAddr) -> Self {
+        let number = self.inner.pool.requests.fetch_add(1, Ordering::Relaxed);
+        Self { inner: Arc::clone(&self.inner), request: Some(CallerRequest { address, number }) }
+    }
+
+    fn on_pool(config: ClusterConfig, security: Security, pool: Arc<ConnectionPool>) -> Self {
         let inner = Inner {
             config,
             security,
@@ -141,10 +146,9 @@ impl Cluster {
             refreshed: Mutex::default(),
             refreshing: Semaphore::new(1),
             pool,
-            fetch_connections_max,
             warnings: Mutex::new(Some(Warnings::default())),
         };
-        Self { inner: Arc::new(inner) }
+        Self { inner: Arc::new(inner), request: None }
     }
 
     /// The cluster's connection settings.

@@ -5,46 +5,16 @@ use std::time::Duration;
 
 use loggos_boxed::boxed;
 use loggos_protocol::ids::BrokerId;
-use parking_lot::Mutex;
-use tokio::sync::Semaphore;
-use tokio::time::{Instant, sleep_until};
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::{Instant, sleep_until, timeout_at};
 
+use super::lane_slots::{ChosenSlot, LaneSlots, Slot, SlotState};
 use super::{Cluster, Lane};
 use crate::Security;
-use crate::connection::{Connection, OpenTimeout, Responder};
+use crate::connection::{Connection, Lease, OpenTimeout, Responder};
+use crate::deadline::deadline_after;
 use crate::error::{ClientError, ConnectionError};
 use crate::metadata::{Metadata, Node};
-
-/// The connections to one broker for one purpose.
-pub(super) type LaneSlots = Vec<Arc<Slot>>;
-
-/// One connection, and the state of the attempts to open it.
-#[derive(Debug)]
-pub(super) struct Slot {
-    /// One attempt at a time.
-    connecting: Semaphore,
-    state: Mutex<SlotState>,
-}
-
-#[derive(Debug, Default)]
-struct SlotState {
-    connection: Option<Arc<Connection>>,
-    failures: u32,
-    not_before: Option<Instant>,
-}
-
-impl Slot {
-    fn open_connection(&self) -> Option<Arc<Connection>> {
-        self.state.lock().connection.clone().filter(|connection| !connection.is_broken())
-    }
-
-    /// How many requests a new one would wait for.
-    fn load(&self) -> usize {
-        let is_connecting = self.connecting.available_permits() == 0;
-        let in_flight = self.open_connection().map_or(0, |connection| connection.requests_in_flight());
-        in_flight + usize::from(is_connecting)
-    }
-}
 
 impl Cluster {
     /// The connection to a broker for one purpose, opened on demand.
@@ -55,58 +25,74 @@ impl Cluster {
     pub async fn connection(&self, broker: BrokerId, lane: Lane) -> Result<Arc<Connection>, ClientError> {
         let left = || ClientError::Unreachable { last: ConnectionError::UnknownBroker(broker) };
         let address = self.known().brokers.get(&broker).map(Node::address).ok_or_else(left)?;
-        let slot = self.slot(&address, lane);
-        if let Some(open) = slot.open_connection() {
-            return Ok(self.with_own_client_id(open));
+        if let Some(open) = self.open_connection(&address, lane) {
+            return Ok(open);
         }
 
         let is_live = |metadata: &Metadata| metadata.brokers.contains_key(&broker);
         let connected =
-            self.unless_replaced(self.connect_slot(&address, &slot), Duration::ZERO, Vec::new, is_live).await;
+            self.unless_replaced(self.connect(&address, lane), Duration::ZERO, Vec::new, is_live).await;
         connected.unwrap_or_else(|| Err(left()))
     }
 
     pub(super) fn open_connection(&self, address: &str, lane: Lane) -> Option<Arc<Connection>> {
-        self.slot(address, lane).open_connection().map(|open| self.with_own_client_id(open))
+        let ChosenSlot { slot, lease } = self.choose_slot(address, lane, None)?;
+        Some(self.own_handle(slot.open_connection()?, lease))
     }
 
+    #[boxed]
     pub(super) async fn connect(&self, address: &str, lane: Lane) -> Result<Arc<Connection>, ClientError> {
-        self.connect_slot(address, &self.slot(address, lane)).await
+        let ChosenSlot { slot, lease } = match self.choose_slot(address, lane, None) {
+            Some(chosen) => chosen,
+            None => self.await_slot(address, lane).await?,
+        };
+        Ok(self.own_handle(self.connect_slot(address, &slot).await?, lease))
     }
 
     /// Every connection leaves the pool through here, so no request carries another cluster's client id.
-    fn with_own_client_id(&self, connection: Arc<Connection>) -> Arc<Connection> {
-        connection.with_client_id(&self.inner.config.client_id)
+    fn own_handle(&self, connection: Arc<Connection>, lease: Option<Lease>) -> Arc<Connection> {
+        connection.handle(&self.inner.config.client_id, lease)
     }
 
-    /// The slot with the least load, or a new one if all are busy and the lane may have more.
-    fn slot(&self, address: &str, lane: Lane) -> Arc<Slot> {
-        let limit = if lane == Lane::Fetch { self.inner.fetch_connections_max } else { 1 };
-        let mut lanes = self.inner.pool.slots.lock();
-        let slots = lanes.entry((address.to_owned(), lane)).or_default();
+    fn with_slots<T>(&self, address: &str, lane: Lane, work: impl FnOnce(&mut LaneSlots) -> T) -> T {
+        work(self.inner.pool.slots.lock().entry((address.to_owned(), lane)).or_default())
+    }
 
-        let loads = slots.iter().take(limit).map(|slot| (slot.load(), slot));
-        if let Some((load, slot)) = loads.min_by_key(|(load, _)| *load)
-            && (load == 0 || slots.len() >= limit)
-        {
-            return Arc::clone(slot);
-        }
+    /// `None` if other callers of a server hold all slots, and there is no `permit`.
+    fn choose_slot(
+        &self,
+        address: &str,
+        lane: Lane,
+        permit: Option<OwnedSemaphorePermit>,
+    ) -> Option<ChosenSlot> {
+        self.with_slots(address, lane, |slots| match self.request {
+            Some(request) => slots.lease(request, permit),
+            None => Some(slots.first()),
+        })
+    }
 
-        let slot = Arc::new(Slot { connecting: Semaphore::new(1), state: Mutex::default() });
-        slots.push(Arc::clone(&slot));
-        slot
+    async fn await_slot(&self, address: &str, lane: Lane) -> Result<ChosenSlot, ClientError> {
+        let permits = self.with_slots(address, lane, |slots| slots.permits());
+        let after = self.inner.config.request_timeout;
+        let Ok(permit) = timeout_at(deadline_after(after), permits.acquire_owned()).await else {
+            let late = ClientError::Timeout { what: "an idle connection".to_owned(), after };
+            return Err(ClientError::Connect { address: address.to_owned(), reason: late.into() });
+        };
+
+        let permit = permit.expect("the semaphore is never closed");
+        Ok(self.choose_slot(address, lane, Some(permit)).expect("there is a slot for each permit"))
     }
 
     #[boxed]
     async fn connect_slot(&self, address: &str, slot: &Slot) -> Result<Arc<Connection>, ClientError> {
         if let Some(open) = slot.open_connection() {
-            return Ok(self.with_own_client_id(open));
+            return Ok(open);
         }
 
         let _permit = slot.connecting.acquire().await.expect("the semaphore is never closed");
         // The previous holder of the permit may have connected.
         if let Some(open) = slot.open_connection() {
-            return Ok(self.with_own_client_id(open));
+            return Ok(open);
         }
 
         let not_before = slot.state.lock().not_before;
@@ -125,7 +111,7 @@ impl Cluster {
             Ok(connection) => {
                 let connection = Arc::new(connection);
                 *state = SlotState { connection: Some(Arc::clone(&connection)), ..SlotState::default() };
-                Ok(self.with_own_client_id(connection))
+                Ok(connection)
             }
             Err(error) => {
                 state.failures += 1;

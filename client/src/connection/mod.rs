@@ -50,11 +50,15 @@ const IDLE_LIMIT: Duration = Duration::from_secs(9 * 60);
 /// version itself.
 const LAST_VERSION_WITH_NAMES: i16 = 12;
 
+/// Reserves a shared connection for one caller, until that caller's handles and requests have ended.
+pub(crate) type Lease = Arc<OwnedSemaphorePermit>;
+
 /// A connection; cheap to share behind an `Arc`.
 #[derive(Debug)]
 pub struct Connection {
-    /// The only field that differs among the handles of one socket.
+    /// Only the client id and the lease differ among the handles of one socket.
     client_id: String,
+    lease: Option<Lease>,
     shared: Arc<Shared>,
     outgoing: mpsc::Sender<Outgoing>,
     permits: Arc<Semaphore>,
@@ -104,6 +108,7 @@ struct Waiting {
     deadline: Instant,
     timeout: Duration,
     _permit: OwnedSemaphorePermit,
+    lease: Option<Lease>,
 }
 
 #[derive(Debug)]
@@ -163,6 +168,7 @@ impl Connection {
             Arc::new(SocketTasks { shared: Arc::clone(&shared), reader, confirming: OnceLock::new() });
         Self {
             client_id: client_id.to_owned(),
+            lease: None,
             shared,
             outgoing,
             permits,
@@ -173,14 +179,15 @@ impl Connection {
         }
     }
 
-    /// A handle on this connection's socket, for requests that carry `client_id`.
-    pub(crate) fn with_client_id(self: Arc<Self>, client_id: &str) -> Arc<Self> {
-        if self.client_id == client_id {
+    /// A handle on this connection's socket, for requests that carry `client_id` and keep `lease`.
+    pub(crate) fn handle(self: Arc<Self>, client_id: &str, lease: Option<Lease>) -> Arc<Self> {
+        if self.client_id == client_id && lease.is_none() {
             return self;
         }
 
         Arc::new(Self {
             client_id: client_id.to_owned(),
+            lease,
             shared: Arc::clone(&self.shared),
             outgoing: self.outgoing.clone(),
             permits: Arc::clone(&self.permits),
@@ -191,9 +198,9 @@ impl Connection {
         })
     }
 
-    /// The requests that await their responses, also cancelled ones.
-    pub(crate) fn requests_in_flight(&self) -> usize {
-        IN_FLIGHT_LIMIT - self.permits.available_permits()
+    /// Whether the throttle time of a response has yet to end.
+    pub(crate) fn is_throttled(&self) -> bool {
+        self.shared.state.lock().throttled_until.is_some_and(|end| end > Instant::now())
     }
 
     /// The broker's `host:port`.
@@ -217,6 +224,11 @@ impl Connection {
         let until = self.shared.state.lock().throttled_until;
         let throttle_time = until.map_or(Duration::ZERO, |end| end.saturating_duration_since(Instant::now()));
         ClientError::Throttled { address: self.shared.address.clone(), throttle_time }
+    }
+
+    /// The error for fetches that the broker keeps discarding because of a quota.
+    pub(crate) fn quota_too_low(&self) -> ClientError {
+        ClientError::QuotaTooLow { address: self.shared.address.clone() }
     }
 
     /// Whether the connection has failed. A broken connection never works again.
@@ -339,7 +351,9 @@ impl Connection {
         // Nothing waits from here on, so a cancelled call is either registered and queued, or neither. It is
         // registered first, because the reader breaks the connection at a response that it doesn't expect.
         let (sender, response) = oneshot::channel();
-        let waiting = Waiting { api: api_of(&frame), response: sender, deadline, timeout, _permit: permit };
+        let lease = self.lease.clone();
+        let waiting =
+            Waiting { api: api_of(&frame), response: sender, deadline, timeout, _permit: permit, lease };
         let correlation = self.shared.register(waiting)?;
         slot.send(Outgoing { frame: with_correlation_id(frame, correlation), written: None });
         Ok(Sent { shared: Arc::clone(&self.shared), response, deadline, timeout })

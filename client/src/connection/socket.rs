@@ -88,6 +88,9 @@ async fn read_until_broken(
                 shared.note_throttle(throttle_time);
             }
 
+            // The lease ends first, so that the caller's next request finds this connection idle.
+            drop(waiting.lease);
+
             // The caller may have stopped waiting.
             drop(waiting.response.send(Ok(frame)));
         }

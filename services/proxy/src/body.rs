@@ -1,4 +1,4 @@
-//! Reads and decompresses a request's body, within the limits on its size, on its user's bodies and on all.
+//! Reads and decompresses a request's body, within the limits on its size and on the bodies in flight.
 
 use std::io::Read;
 use std::time::Duration;
@@ -15,12 +15,16 @@ use crate::memory::Memory;
 pub const BODY_MAX: usize = 16 << 20;
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 const INFLATE_STEP: usize = 64 << 10;
+/// An address with no more than this in flight may use the budgets' reserves, which the waiting bodies of
+/// throttled addresses therefore can't fill.
+const LIGHT_ADDRESS_BYTES: usize = 1 << 20;
 
 /// Bytes that count as in flight until they are dropped. They are counted as they arrive, so that an
 /// announced length reserves nothing.
 struct Buffer {
     bytes: Vec<u8>,
-    shared: Held,
+    of_server: Held,
+    of_address: Held,
     /// Present if the user has logged in.
     of_user: Option<Held>,
 }
@@ -33,18 +37,26 @@ struct Held {
 
 impl Held {
     fn new(memory: &Memory) -> Self {
-        Self { permit: memory.take(0).expect("nothing is always available"), memory: memory.clone() }
+        let permit = memory.take_with_reserve(0).expect("nothing is always available");
+        Self { permit, memory: memory.clone() }
     }
 
-    fn grow(&mut self, bytes: usize) -> Option<()> {
-        self.permit.merge(self.memory.take(bytes)?);
+    fn grow(&mut self, bytes: usize, may_use_reserve: bool) -> Option<()> {
+        let taken =
+            if may_use_reserve { self.memory.take_with_reserve(bytes) } else { self.memory.take(bytes) };
+        self.permit.merge(taken?);
         Some(())
     }
 }
 
 impl Buffer {
-    fn new(shared: &Memory, of_user: Option<&Memory>) -> Self {
-        Self { bytes: Vec::new(), shared: Held::new(shared), of_user: of_user.map(Held::new) }
+    fn new(of_server: &Memory, of_address: &Memory, of_user: Option<&Memory>) -> Self {
+        Self {
+            bytes: Vec::new(),
+            of_server: Held::new(of_server),
+            of_address: Held::new(of_address),
+            of_user: of_user.map(Held::new),
+        }
     }
 
     fn push(&mut self, chunk: &[u8]) -> Result<()> {
@@ -52,17 +64,20 @@ impl Buffer {
             return Err(Error::TooLarge);
         }
 
+        self.of_address.grow(chunk.len(), false).ok_or(Error::Busy("bytes of this address"))?;
+        let may_use_reserve = self.of_address.memory.used() <= LIGHT_ADDRESS_BYTES;
         if let Some(of_user) = &mut self.of_user {
-            of_user.grow(chunk.len()).ok_or(Error::Busy("bytes of this user"))?;
+            of_user.grow(chunk.len(), may_use_reserve).ok_or(Error::Busy("bytes of this user"))?;
         }
-        self.shared.grow(chunk.len()).ok_or(Error::Busy("bytes"))?;
+        self.of_server.grow(chunk.len(), may_use_reserve).ok_or(Error::Busy("bytes"))?;
 
         self.bytes.extend_from_slice(chunk);
         Ok(())
     }
 
     fn inflate(self) -> Result<Self> {
-        let mut plain = Self::new(&self.shared.memory, self.of_user.as_ref().map(|held| &held.memory));
+        let of_user = self.of_user.as_ref().map(|held| &held.memory);
+        let mut plain = Self::new(&self.of_server.memory, &self.of_address.memory, of_user);
         let mut chunk = vec![0; INFLATE_STEP];
         let mut decoder = flate2::bufread::MultiGzDecoder::new(&self.bytes[..]);
         loop {
@@ -90,7 +105,8 @@ pub async fn read(call: &Call, body: Body) -> Result<Bytes> {
         return Err(Error::TooLarge);
     }
 
-    let mut buffer = Buffer::new(&call.proxy.requests, call.share.as_ref().map(|share| &share.requests));
+    let mut buffer =
+        Buffer::new(&call.proxy.requests, &call.share.requests, call.share.user_requests.as_ref());
     let mut chunks = body.into_data_stream();
     let receive = async {
         while let Some(chunk) = chunks.next().await {
@@ -112,50 +128,45 @@ pub async fn off_thread<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Se
 #[cfg(test)]
 mod tests {
     use std::io::Write;
+    use std::net::Ipv4Addr;
 
     use super::*;
-    use crate::state::UserShare;
+    use crate::state::{AddressShare, AddressShares};
 
-    fn inflated(memory: &Memory, plain: &[u8]) -> Result<Buffer> {
-        let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
-        encoder.write_all(plain).unwrap();
-        let mut packed = Buffer::new(memory, None);
-        packed.push(&encoder.finish().unwrap())?;
-        packed.inflate()
+    fn buffer(memory: &Memory, share: &AddressShare, bytes: &[u8]) -> Result<Buffer> {
+        let mut buffer = Buffer::new(memory, &share.requests, share.user_requests.as_ref());
+        buffer.push(bytes).map(|()| buffer)
     }
 
     #[test]
-    fn a_body_is_bounded_alone_and_with_the_others_until_it_is_dropped() {
-        let memory = Memory::default();
-        let zeros = vec![0; BODY_MAX + 1];
-        assert!(matches!(inflated(&memory, &zeros), Err(Error::TooLarge)));
-        let full = || {
-            let mut buffer = Buffer::new(&memory, None);
-            buffer.push(&zeros[1..]).map(|()| buffer)
+    fn a_body_is_bounded_after_decompressing() {
+        let share = AddressShares::default().of(None, Ipv4Addr::LOCALHOST.into());
+        let inflated = |plain: &[u8]| {
+            let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+            encoder.write_all(plain).unwrap();
+            buffer(&Memory::default(), &share, &encoder.finish().unwrap())?.inflate()
         };
-        let held: Vec<_> = std::iter::from_fn(|| full().ok()).collect();
-        assert_eq!(held.len(), 4);
-        assert!(matches!(inflated(&memory, b"tea"), Err(Error::Busy(_))));
-        drop(held);
-        assert_eq!(inflated(&memory, b"tea").unwrap().bytes, b"tea");
+        assert!(matches!(inflated(&vec![0; BODY_MAX + 1]), Err(Error::TooLarge)));
+        assert_eq!(inflated(b"tea").unwrap().bytes, b"tea");
     }
 
     #[test]
-    fn a_user_with_a_login_gets_half_of_the_memory() {
+    fn an_address_and_a_user_get_half_of_the_memory_and_crowd_out_no_small_body() {
         let memory = Memory::default();
-        let [ann, bob] = [UserShare::default(), UserShare::default()];
+        let shares = AddressShares::default();
+        let callers = [(Some("ann"), 1), (Some("ann"), 2), (None, 1), (None, 2)]
+            .map(|(name, host)| shares.of(name.map(str::to_owned), Ipv4Addr::new(10, 0, 0, host).into()));
+
         let zeros = vec![0; BODY_MAX];
-        let fill = |share: &UserShare| {
-            let full = || {
-                let mut buffer = Buffer::new(&memory, Some(&share.requests));
-                buffer.push(&zeros).ok().map(|()| buffer)
-            };
-            Vec::from_iter(std::iter::from_fn(full))
-        };
+        let fill =
+            |share: &AddressShare| Vec::from_iter(std::iter::from_fn(|| buffer(&memory, share, &zeros).ok()));
+        let held = callers.each_ref().map(|share| fill(share));
+        assert_eq!(held.each_ref().map(Vec::len), [2, 0, 2, 0]);
 
-        let held = [fill(&ann), fill(&bob)];
-        assert_eq!(held.each_ref().map(Vec::len), [2, 2]);
+        let takes_tea = callers.each_ref().map(|share| buffer(&memory, share, b"tea").is_ok());
+        assert_eq!(takes_tea, [false, true, false, true]);
+
         drop(held);
-        assert_eq!(fill(&ann).len(), 2);
+        assert_eq!(fill(&callers[1]).len(), 2);
     }
 }

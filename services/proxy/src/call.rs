@@ -12,14 +12,13 @@ use loggos_runtime::options;
 use loggos_schema_registry::Rights;
 
 use crate::error::{Error, Result};
-use crate::state::{Proxy, UserShare};
+use crate::state::{AddressShare, Proxy};
 
 pub struct Call {
     pub proxy: Arc<Proxy>,
     pub user: User,
     pub cluster: Cluster,
-    /// Present if the user has logged in.
-    pub share: Option<Arc<UserShare>>,
+    pub share: Arc<AddressShare>,
     /// The user's rights on schemas.
     pub rights: Arc<dyn Rights>,
     pub headers: HeaderMap,
@@ -55,7 +54,7 @@ impl FromRequestParts<Arc<Proxy>> for Call {
         }
 
         let cluster = proxy.clusters.get(proxy.server.backend(), &user)?;
-        let share = proxy.shares.of(&user);
+        let share = proxy.shares.of(user.name(), user.host);
         let headers = std::mem::take(&mut parts.headers);
         Ok(Self { proxy: Arc::clone(proxy), user, cluster, share, rights, headers, path, query })
     }

@@ -10,7 +10,7 @@
 //! | `topics` | topics and partitions |
 //! | `produce`, `body`, `formats`, `writer` | the handlers; the body; its records; their batches |
 //! | `memory` | the budgets of bytes |
-//! | `pacer` | when a throttled user's next batch is sent |
+//! | `pacer` | when a throttled address's next batch is sent |
 //! | `consume`, `cursor`, `reader`, `page` | the handlers; positions; fetches; records as JSON |
 //! | `waiting_fetcher`, `idle_fetchers` | the fetches that wait for records; keeps them between polls |
 

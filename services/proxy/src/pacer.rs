@@ -1,4 +1,4 @@
-//! Holds a throttled user's batches back until the broker takes them.
+//! Holds a throttled address's batches back until the broker takes them.
 //!
 //! A broker also delays a throttled batch by itself. But such a batch has been sent, so it is written even
 //! after its request has timed out or was abandoned. A batch that waits here can still be given up.
@@ -15,11 +15,11 @@ use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-/// The bytes that a user who is not throttled may have in flight to one broker. Small batches so share a
+/// The bytes that an address that is not throttled may have in flight to one broker. Small batches so share a
 /// flush, and little is on its way when a throttle begins.
 const IN_FLIGHT_BYTES: usize = 1 << 20;
 
-/// What a broker's responses have said about one user. Pure.
+/// What a broker's responses have said about one address. Pure.
 #[derive(Default)]
 struct Window {
     in_flight_bytes: usize,
@@ -61,7 +61,7 @@ impl Window {
     }
 }
 
-/// The queue of one user's batches for one broker.
+/// The queue of one address's batches for one broker.
 #[derive(Default)]
 pub struct Pacer {
     window: Mutex<Window>,
@@ -124,7 +124,7 @@ impl Drop for Turn {
 }
 
 /// A future that goes on in a task if its caller drops it. The response to an abandoned request still has
-/// the throttle time that the user's other batches must wait for.
+/// the throttle time that the address's other batches must wait for.
 pub struct Uncancellable<T: Send + 'static>(Option<BoxFuture<'static, T>>);
 
 impl<T: Send + 'static> Uncancellable<T> {
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn batches_overlap_only_while_the_user_is_not_throttled() {
+    fn batches_overlap_only_while_the_address_is_not_throttled() {
         let now = Instant::now();
         let mut window = Window::default();
         assert_eq!([10, 10].map(|bytes| window.admit(bytes, now)), [Admission::Send, Admission::Send]);

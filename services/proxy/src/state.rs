@@ -1,6 +1,7 @@
 //! What the proxy keeps between requests: a client for each user, and its limits.
 
 use std::collections::{BTreeMap, HashMap};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use axum::http::Extensions;
@@ -41,7 +42,7 @@ pub struct Proxy {
     /// The records that waiting fetchers hold and no reader has taken. They are apart from `responses`, so
     /// that idle fetchers never make a poll fail.
     pub unread_fetches: Memory,
-    pub shares: UserShares,
+    pub shares: AddressShares,
 }
 
 impl Proxy {
@@ -56,26 +57,22 @@ impl Proxy {
             requests: Memory::default(),
             responses: Memory::default(),
             unread_fetches: Memory::default(),
-            shares: UserShares::default(),
+            shares: AddressShares::default(),
         }
     }
 }
 
-/// What all requests of one user with a login have in common, from whichever host they come.
-pub struct UserShare {
-    /// The user's half of [`Proxy::requests`]. A body counts against both.
+/// What the requests of one user from one address have in common. A quota may apply to each address apart.
+pub struct AddressShare {
+    /// The address's half of [`Proxy::requests`].
     pub requests: Memory,
+    /// The half that all addresses of a user with a login have together. A body counts against all three.
+    pub user_requests: Option<Memory>,
     /// Each broker applies a quota by itself.
     pacers: Mutex<BTreeMap<BrokerId, Arc<Pacer>>>,
 }
 
-impl Default for UserShare {
-    fn default() -> Self {
-        Self { requests: Memory::new(IN_FLIGHT_BYTES / 2), pacers: Mutex::default() }
-    }
-}
-
-impl UserShare {
+impl AddressShare {
     pub fn pacer(&self, broker: BrokerId) -> Arc<Pacer> {
         Arc::clone(self.pacers.lock().entry(broker).or_default())
     }
@@ -86,19 +83,30 @@ impl UserShare {
     }
 }
 
-/// The shares by the users' names.
-#[derive(Default)]
-pub struct UserShares(Mutex<HashMap<String, Arc<UserShare>>>);
+/// The user's name, if there is a login, and the address.
+type ShareKey = (Option<String>, IpAddr);
 
-impl UserShares {
-    /// `None` without a login, because anonymous callers can't be distinguished.
-    pub fn of(&self, user: &User) -> Option<Arc<UserShare>> {
-        let name = user.name()?;
+#[derive(Default)]
+pub struct AddressShares(Mutex<HashMap<ShareKey, Arc<AddressShare>>>);
+
+impl AddressShares {
+    pub fn of(&self, user_name: Option<String>, address: IpAddr) -> Arc<AddressShare> {
+        let key = (user_name, address);
         let mut shares = self.0.lock();
-        if !shares.contains_key(&name) {
-            // An idle share equals a new share.
-            shares.retain(|_, share| Arc::strong_count(share) > 1 || share.is_pacing());
+        if let Some(share) = shares.get(&key) {
+            return Arc::clone(share);
         }
-        Some(Arc::clone(shares.entry(name).or_default()))
+
+        // An idle share equals a new share.
+        shares.retain(|_, share| Arc::strong_count(share) > 1 || share.is_pacing());
+
+        let half = || Memory::new(IN_FLIGHT_BYTES / 2);
+        let user_requests = match shares.iter().find(|((name, _), _)| *name == key.0) {
+            Some((_, of_other_address)) => of_other_address.user_requests.clone(),
+            None => key.0.is_some().then(half),
+        };
+        let share = Arc::new(AddressShare { requests: half(), user_requests, pacers: Mutex::default() });
+        shares.insert(key, Arc::clone(&share));
+        share
     }
 }

@@ -231,14 +231,13 @@ async fn write_partition(
     Ok(())
 }
 
-/// Queues a batch behind its user's other batches for the partition's leader. Users without a login, and
-/// partitions without a leader, have no queue.
+/// Queues a batch behind its address's other batches for the partition's leader. Partitions without a leader
+/// have no queue.
 async fn wait_for_turn(call: &Call, target: &TopicPartition, bytes: usize) -> Result<Option<Turn>> {
-    let Some(share) = &call.share else { return Ok(None) };
     let leader = || call.cluster.known().leader(&target.topic, target.partition);
 
     while let Some(broker) = leader() {
-        let Some(turn) = share.pacer(broker).turn(bytes, TURN_TIMEOUT).await else {
+        let Some(turn) = call.share.pacer(broker).turn(bytes, TURN_TIMEOUT).await else {
             let why = format!("broker {broker} acknowledges no records, so these records were not sent");
             return Err(Error::Unavailable(why));
         };

@@ -76,7 +76,7 @@ fn a_reader_that_has_caught_up_keeps_its_connections_and_its_session() {
 /// Other systems have only one loopback address.
 #[cfg(target_os = "linux")]
 mod on_linux {
-    use std::io;
+    use std::io::{self, Write};
     use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
 
     use socket2::{Domain, Socket, Type};
@@ -87,7 +87,8 @@ mod on_linux {
     fn from_machine(site: &Site, http: &Http, machine: u8) -> Http {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
         let mut forwarded = http.clone();
-        forwarded.url = format!("https://{}", listener.local_addr().expect("an address"));
+        let (scheme, _) = http.url.split_once("://").expect("a URL");
+        forwarded.url = format!("{scheme}://{}", listener.local_addr().expect("an address"));
 
         let source = SocketAddr::from((Ipv4Addr::new(127, 0, 1, machine), 0));
         let server = site.server.addresses().http;
@@ -111,6 +112,36 @@ mod on_linux {
             let _ = io::copy(&mut from, &mut to);
             let _ = to.shutdown(Shutdown::Write);
         });
+    }
+
+    #[test]
+    fn a_throttled_address_has_one_batch_in_flight_and_holds_up_no_other() {
+        const THROTTLES: &str = r#"loggos_quota_throttles_total{quota="producer_byte_rate"}"#;
+        const WRITTEN: &str = "loggos_http_produced_records_total";
+
+        let site = Site::open(&[]);
+        site.run("topic create uploads --partitions 1");
+        site.run("topic create orders --partitions 1");
+        site.run("quota set --client-id * --produce 1KB/s");
+        let neighbour = from_machine(&site, &site.http, 1);
+
+        // This earns the longest throttle time.
+        let upload = "x".repeat(200_000);
+        eventually("the quota applies", || {
+            site.http.lines("uploads", 0, &upload);
+            site.http.metric(THROTTLES) > 0
+        });
+
+        let [written] = growth(&site.http, [WRITTEN], || {
+            let head = "POST /topics/uploads/records HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1";
+            let _waiting = [(); 4].map(|()| {
+                let mut socket = TcpStream::connect(site.server.addresses().http).expect("a connection");
+                write!(socket, "{head}\r\n\r\nx").expect("it is sent");
+                socket
+            });
+            (0..5).for_each(|_| neighbour.lines("orders", 0, "order"));
+        });
+        assert_eq!(written, 5);
     }
 
     #[test]

@@ -96,12 +96,12 @@ impl SharedClusters {
         Self { users: Mutex::default(), addresses_max }
     }
 
-    /// A client whose requests name the user and the user's address.
+    /// A client for one HTTP request, which names the user and the user's address to the brokers.
     pub fn get(&self, backend: &dyn Backend, user: &User) -> Result<Cluster, BrokerStopping> {
         let mut users = self.users.lock();
         let current = users.get(&user.principal).filter(|clusters| clusters.is_current());
         if let Some(cluster) = current.and_then(|clusters| clusters.by_address.get(&user.host)) {
-            return Ok(cluster.clone());
+            return Ok(cluster.for_request_from(user.host));
         }
 
         users.retain(|_, clusters| clusters.is_current());
@@ -116,7 +116,7 @@ impl SharedClusters {
         if addresses < self.addresses_max {
             clusters.by_address.insert(user.host, cluster.clone());
         }
-        Ok(cluster)
+        Ok(cluster.for_request_from(user.host))
     }
 }
 
