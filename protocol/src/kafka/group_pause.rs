@@ -1,8 +1,6 @@
 //! Pausing a group (decision 0085): its status inside DescribeGroups, and the mark of a reset inside
 //! OffsetCommit. Other brokers ignore both.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -14,10 +12,6 @@ use crate::tiering::Tagged;
 
 /// The group config that pauses a group until a time, in milliseconds since 1970.
 pub const CONFIG: &str = "loggos.group.paused.until";
-
-/// How long a resumed consumer may take to fetch a partition's new offset, from its first dropped commit.
-/// Later commits are stored although it has not. The command that has set the offset waits as long.
-pub const UPTAKE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Empty in a DescribeGroups request. Each group of the response then carries its [`GroupPause`] in it. In an
 /// OffsetCommit request it carries a [`Reset`].
@@ -44,6 +38,15 @@ pub struct GroupPause {
     /// Whether a connected client that is no member has lately committed for the group.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_standalone_consumer: bool,
+    /// Whether the group has no committed offset at all, not even in a topic that is hidden from the client.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_no_commit: bool,
+    /// The subscribed topics in which some partition has no committed offset.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub uncommitted_topics: Vec<TopicName>,
+    /// Whether `uncommitted_topics` leaves out a topic that the client may not describe.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_hidden_uncommitted: bool,
     /// The topics that the members subscribe to.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub topics: Vec<TopicName>,
@@ -61,6 +64,10 @@ impl GroupPause {
         self.transactions.retain(|id| may_describe(Resource::transactional_id(id.as_str())));
         self.topics.retain(|topic| may_describe(Resource::topic(topic.as_str())));
         self.unfetched.retain(|id| may_describe(Resource::topic(id.topic.as_str())));
+
+        let uncommitted = self.uncommitted_topics.len();
+        self.uncommitted_topics.retain(|topic| may_describe(Resource::topic(topic.as_str())));
+        self.has_hidden_uncommitted |= self.uncommitted_topics.len() < uncommitted;
     }
 }
 

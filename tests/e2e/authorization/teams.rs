@@ -130,7 +130,7 @@ async fn the_manuals_rights_suffice_and_leave_changes_but_no_denials_in_the_audi
         ("group reset-offsets app --topic t --to-earliest --execute", "read group app, read topic t"),
         ("consume t --group app --stop-at-end", "read group app, read topic t"),
         ("group describe app", "describe group app, describe topic t"),
-        ("group pause app", "alter-configs group app"),
+        ("group pause app", "describe group app, alter-configs group app"),
         ("group resume app", "alter-configs group app"),
         ("group configure queue --dead-letter", "alter-configs group queue, write topic dlq.queue"),
         (
@@ -172,7 +172,8 @@ async fn refusals_name_the_right_and_a_deleted_user_its_quotas() {
     for (line, right) in [
         ("group delete app", "may not delete group app"),
         ("group delete app --topic t", "may not delete group app"),
-        ("group pause other", "may not alter-configs group other"),
+        ("group pause app", "may not alter-configs group app"),
+        ("group pause other", "may not describe group other"),
         ("group resume other", "may not alter-configs group other"),
         ("consume t --group other --stop-at-end", "group other"),
         ("consume hidden --stop-at-end", "may not describe topic hidden"),
@@ -180,6 +181,15 @@ async fn refusals_name_the_right_and_a_deleted_user_its_quotas() {
     ] {
         run_as(&fixture, "shop", line, 1, &[right]);
     }
+
+    fixture.allow("blind", "alter-configs group app").await;
+    run_as(&fixture, "blind", "group pause app", 1, &["may not describe group app", "nothing was paused"]);
+    fixture.run("group resume app", 0, &["is not paused"]);
+
+    // This user could not give the empty partition the commit that keeps a pause from skipping records.
+    fixture.output("topic alter t --partitions 2");
+    fixture.allow("watcher", "describe group app, alter-configs group app, describe topic t").await;
+    run_as(&fixture, "watcher", "group pause app", 1, &["t-1", "may not commit", "--allow-data-loss"]);
 
     fixture.output("quota set shop --produce 1MB/s");
     fixture.output("quota set shop --client-id app --consume 1MB/s");

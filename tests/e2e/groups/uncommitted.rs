@@ -99,33 +99,50 @@ fn partitions_without_a_commit_count_as_lag_and_stop_a_pause() {
 }
 
 #[test]
-fn a_pause_says_what_it_commits_for_a_service_that_never_commits() {
+fn a_pause_gives_no_commit_to_a_service_that_never_commits() {
     let site = Site::new();
+    let api = Api::of(&site.server);
     site.brokers.create("t", 2, -1, &[]);
     let settings = "heartbeat.interval.ms=300 enable.auto.commit=false";
     let consumer = librdkafka::consumer(&site.server.bootstrap(), "g", settings);
     consumer.subscribe(&["t"]).expect("a subscription");
 
     while_polling(&consumer, || {
-        Api::of(&site.server).wait("groups/g", |group| group["members"][0]["partitions"] == 2);
+        api.wait("groups/g", |group| group["members"][0]["partitions"] == 2);
+
+        site.run("group pause g", 1, &["no commit at all", "--allow-data-loss"]);
+        api.expect_status(409, "groups/g/pause", json!({}));
+        site.run("group resume g", 0, &["is not paused"]);
 
         site.run(
             "group pause g --allow-data-loss",
             0,
             &["commits nothing in topic t", "no valid commit in t-0"],
         );
-        assert_eq!(site.committed("g"), json!([]));
+        site.run("topic alter t --partitions 3", 0, &[]);
         site.run("group resume g", 0, &[]);
-
-        site.run("group pause g", 0, &["commits the start", "t-1", "`loggos group delete g --topic t`"]);
-        assert_eq!(site.committed("g"), json!([0, 0]));
-        site.run("group resume g", 0, &[]);
+        assert!(site.committed("g").as_array().expect("rows").iter().all(Value::is_null));
     });
+}
 
-    drop(consumer);
-    Api::of(&site.server).wait("groups/g", |group| group["member_count"] == 0);
-    site.run("group delete g --topic t", 0, &[]);
-    assert_eq!(site.committed("g"), json!([]));
+#[test]
+fn only_the_partitions_that_are_added_during_a_pause_get_offset_0() {
+    let mut site = Site::new();
+    site.brokers.create("t", 2, -1, &[]);
+    site.brokers.produce("t", 1, &batch_of(["a"]));
+    site.run("group reset-offsets g -t t:0 --to-earliest --execute", 0, &[]);
+    site.run("group pause g --allow-data-loss", 0, &["no valid commit in t-1"]);
+
+    // The restart rewrites the state of t-1, and the coordinator forgets when the pause began.
+    site.run("topic alter t --partitions 3", 0, &[]);
+    site.server.kill();
+    site.server.restart();
+    site.run("group pause g --for 1h", 0, &[]);
+    site.run("topic alter t --partitions 4", 0, &[]);
+    site.run("group resume g", 0, &[]);
+
+    site.run("topic alter t --partitions 5", 0, &[]);
+    assert_eq!(site.committed("g"), json!([0, null, 0, 0, null]));
 }
 
 #[test]

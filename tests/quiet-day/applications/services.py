@@ -10,6 +10,8 @@ from deployment import ClientConfig, Deployment
 from feed import Feed
 
 SINK_COMMIT_SECONDS = 5
+# After a restart in a pause, the lag of a consumer that seeks is false for this long (decision 0085).
+SINK_POLL_INTERVAL = {"max.poll.interval.ms": 60_000}
 
 
 class Sink(Member):
@@ -18,7 +20,7 @@ class Sink(Member):
     def __init__(self, deployment: Deployment, config: ClientConfig, topic: str) -> None:
         self.positions = {0: 0, 1: 0, 2: 0}
         self.busy_at = time.monotonic()
-        super().__init__(deployment, config | MANUAL_COMMITS, topic)
+        super().__init__(deployment, config | MANUAL_COMMITS | SINK_POLL_INTERVAL, topic)
 
     def begin(self) -> None:
         self.consumer.subscribe([self.topic], on_assign=self.seek)

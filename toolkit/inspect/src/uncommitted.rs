@@ -32,8 +32,14 @@ pub struct Uncommitted {
     undecided: BTreeSet<TopicPartition>,
     /// Those in which it would decide, but for the reset that is being planned.
     named: BTreeSet<TopicPartition>,
-    /// Those that the user may not see, and the empty ones in which the user may not commit.
+    /// The undecided ones that are empty, and lack a commit only because the user may not commit there.
     forbidden: BTreeSet<TopicPartition>,
+    /// The assigned partitions that the user may not see.
+    hidden: BTreeSet<TopicPartition>,
+    /// Whether the coordinator knows of a partition without a commit that the user may not see.
+    has_hidden_uncommitted: bool,
+    /// Whether the group has no commit at all. A pause gives it none, which could stay for ever.
+    has_no_commit: bool,
     /// The topics in which the group has no commit at all. Their consumers may never commit, by design.
     topics_without_commit: BTreeSet<TopicName>,
     /// The empty partitions of those topics that get no commit, because the user accepts a loss.
@@ -92,6 +98,9 @@ impl Uncommitted {
             undecided: BTreeSet::new(),
             named: BTreeSet::new(),
             forbidden: BTreeSet::new(),
+            hidden: BTreeSet::new(),
+            has_hidden_uncommitted: false,
+            has_no_commit: false,
             topics_without_commit: BTreeSet::new(),
             left_out: BTreeSet::new(),
             unread_since: None,
@@ -143,22 +152,47 @@ impl Uncommitted {
         self.named.extend(self.left_out.extract_if(.., |id| named.contains_key(id)));
     }
 
-    /// Which partitions depend on the consumers' policy, if any do. [`Self::remedies`] continue the sentence.
+    /// Why a pause could skip records, and what prevents that, if it could. [`Self::remedies`] continue the
+    /// sentence.
     pub fn risk(&self) -> Option<String> {
+        let group = &self.group;
+        let partitions = some_of(&Vec::from_iter(&self.undecided));
+
+        // A reset that names all partitions gives the group the commits that its user has asked for.
+        let is_reset_whole = self.undecided.is_empty() && !self.named.is_empty();
+        if self.has_no_commit && !is_reset_whole {
+            return Some(format!(
+                "group '{group}' has no commit at all, and {AT_RISK} during a pause. If its consumers never \
+                 commit, set no offsets: they would return to those at every start. Otherwise wait for the first \
+                 commit, or set the offsets as the consumers' auto.offset.reset would"
+            ));
+        }
+        if self.has_hidden_uncommitted {
+            return Some(format!(
+                "group '{group}' lacks a commit in a topic that you may not describe, and {AT_RISK} during a \
+                 pause. Pause it as a user who may read the group and its topics"
+            ));
+        }
         if self.undecided.is_empty() {
             return None;
         }
 
+        let remedy = if self.undecided.is_subset(&self.forbidden) {
+            "You may not commit there. Pause it as a user who may read the group and its topics"
+        } else {
+            "Set those offsets as the consumers' auto.offset.reset would"
+        };
         Some(format!(
-            "group '{}' has no valid commit in {}, and {AT_RISK} during a pause. Set those offsets as the \
-             consumers' auto.offset.reset would",
-            self.group,
-            some_of(&Vec::from_iter(&self.undecided))
+            "group '{group}' has no valid commit in {partitions}, and {AT_RISK} during a pause. {remedy}"
         ))
     }
 
     /// One command for each policy. It pauses too, so it also covers the partitions of a refused reset.
     pub fn remedies(&self) -> Vec<String> {
+        if self.undecided.is_empty() {
+            return Vec::new();
+        }
+
         let mut by_topic: BTreeMap<&TopicName, Vec<String>> = BTreeMap::new();
         for id in self.undecided.union(&self.named) {
             by_topic.entry(&id.topic).or_default().push(id.partition.to_string());
@@ -188,10 +222,10 @@ impl Uncommitted {
             let partitions = some_of(&at_risk);
             warnings.push(format!("There is no valid commit in {partitions}: {AT_RISK} during the pause."));
         }
-        if !self.forbidden.is_empty() {
-            let partitions = some_of(&Vec::from_iter(&self.forbidden));
+        if !self.hidden.is_empty() {
+            let partitions = some_of(&Vec::from_iter(&self.hidden));
             warnings.push(format!(
-                "You may not commit offsets in {partitions}. Without a commit, {AT_RISK} during the pause."
+                "You may not describe {partitions}. Without a valid commit, {AT_RISK} during the pause."
             ));
         }
         warnings
@@ -226,7 +260,10 @@ impl Inspector {
             .extend(topics.difference(&committed_topics).map(|topic| (*topic).clone()));
 
         let hidden = assigned.iter().filter(|id| !self.metadata.topics.contains_key(&id.topic));
-        found.forbidden.extend(hidden.map(|id| (*id).clone()));
+        found.hidden.extend(hidden.map(|id| (*id).clone()));
+        found.has_hidden_uncommitted = status.has_hidden_uncommitted;
+        // The status also covers hidden topics, but the first commit may have come since.
+        found.has_no_commit = committed.is_empty() && status.has_no_commit;
 
         // The logs are looked at after the commits, so that a fast group isn't ahead of their ends.
         let ids =
@@ -235,10 +272,10 @@ impl Inspector {
         for id in ids {
             match Restart::of(committed.get(&id).copied(), logs.get(&id)) {
                 Restart::AtCommit => {}
-                Restart::InEmptyLog(start) => {
+                Restart::InEmptyLog(start) if !committed.is_empty() => {
                     found.empty.insert(id, start);
                 }
-                Restart::ByPolicy => {
+                Restart::InEmptyLog(_) | Restart::ByPolicy => {
                     found.undecided.insert(id);
                 }
             }
@@ -254,6 +291,7 @@ impl Inspector {
                     .extend(found.empty.extract_if(.., |id, _| id.topic == topic).map(|(id, _)| id));
             }
         }
+        found.undecided.extend(found.forbidden.iter().cloned());
 
         if !found.undecided.is_empty() {
             found.unread_since = self.group(group).await.ok().as_ref().and_then(unread_since);
@@ -345,6 +383,21 @@ mod tests {
         found.exclude(&[(TopicPartition::new("notices", PartitionId::new(1)), Offset::ZERO)].into());
         assert!(found.notes()[1].contains("group delete"));
         assert!(found.warnings().is_empty());
+    }
+
+    #[test]
+    fn a_group_without_any_commit_is_at_risk_unless_a_reset_names_all_its_partitions() {
+        let mut found = Uncommitted::new(&"g".into());
+        found.has_no_commit = true;
+        assert!(found.risk().is_some() && found.remedies().is_empty());
+
+        let ids = [0, 1].map(|number| TopicPartition::new("t", PartitionId::new(number)));
+        found.undecided.extend(ids.clone());
+        for id in ids {
+            assert!(found.risk().is_some_and(|risk| risk.contains("no commit at all")));
+            found.exclude(&[(id, Offset::ZERO)].into());
+        }
+        assert_eq!(found.risk(), None);
     }
 
     #[test]

@@ -46,7 +46,7 @@ pub struct Pausing {
     pub timeout: Duration,
 
     /// Pause even if a partition has no committed offset; its consumer may then skip the records that arrive
-    /// during the pause. Nothing is committed in a topic in which the group has no offsets
+    /// during the pause. Empty partitions get no commit in a topic in which the group has no offsets
     #[arg(long)]
     allow_data_loss: bool,
 }
@@ -96,7 +96,10 @@ pub async fn pause(admin: &Admin, group: &GroupId, options: Options) -> Result<(
     }
 
     if pause::is_status_hidden(admin, group).await? {
-        return pause_unseen(admin, group, options.duration).await;
+        return Err(Failure::Failed(format!(
+            "this user may not describe group {group}, and so could not see its members stop; nothing was \
+             paused. A pause needs Describe and AlterConfigs on the group"
+        )));
     }
 
     // Brokers also pause a group that doesn't exist, which would hide a misspelt name.
@@ -140,24 +143,6 @@ pub async fn pause(admin: &Admin, group: &GroupId, options: Options) -> Result<(
     Ok(writeln!(terminal::stdout(), "group {group} is paused {}", until_text(until, status.now))?)
 }
 
-/// Pauses a group that the user may not describe.
-async fn pause_unseen(admin: &Admin, group: &GroupId, duration: Option<Duration>) -> Result<(), Failure> {
-    let now = preview::inspector(admin).await?.now;
-    let until = pause::end_of(now, duration);
-    let change = ConfigChange::Set(group_pause::CONFIG.to_owned(), until.raw().to_string());
-    admin.alter_group_configs(group, &[change]).await?;
-
-    complain(&format!(
-        "warning: this user may not describe group {group}, so it is unknown whether the group exists, when its \
-         members stop, and whether they skip what arrives meanwhile in partitions without a commit"
-    ));
-    let until = until_text(until, now);
-    Ok(writeln!(
-        terminal::stdout(),
-        "group {group} is being paused {until}; its members may still be running"
-    )?)
-}
-
 /// Resumes a group that the user may not describe. Its config tells whether it has a pause.
 async fn resume_unseen(admin: &Admin, group: &GroupId) -> Result<(), Failure> {
     // If this is denied, so is the change below, whose error names the right that a resume needs.
@@ -192,12 +177,12 @@ pub async fn resume(admin: &Admin, group: &GroupId) -> Result<(), Failure> {
         return Ok(writeln!(terminal::stdout(), "group {group} is not paused")?);
     }
 
-    // Partitions may have been added during the pause. The group is resumed even if they can't be looked up.
+    // Retention may have passed a commit during the pause. The group is resumed even if the lookup fails.
     let look_up = async |inspector: &Inspector| inspector.uncommitted(group, &status).await;
     if let Some(Ok(uncommitted)) = preview::briefly(admin, look_up).await
         && let Some(risk) = uncommitted.risk()
     {
-        complain_with_list(&format!("warning: {risk}:"), &uncommitted.remedies());
+        complain_with_list(&format!("warning: {risk}"), &uncommitted.remedies());
     }
 
     admin.resume_group(group).await?;

@@ -22,7 +22,6 @@ use loggos_inspect::reset::{Offsets, ResetPlan, ResetTarget};
 use loggos_protocol::facts::NextRecord;
 use loggos_protocol::ids::{GroupId, Offset, PartitionId, TopicName, TopicPartition};
 use loggos_protocol::kafka::ErrorCode;
-use loggos_protocol::kafka::group_pause::UPTAKE_TIMEOUT;
 use loggos_runtime::instant::duration;
 use loggos_runtime::options::{now, partition, topic_name};
 use loggos_runtime::signals::Shutdown;
@@ -42,6 +41,9 @@ pub const EXAMPLES: &str = "Examples:
   Start a new group at the offsets of another group:
     loggos group reset-offsets billing-v2 --to-group billing --execute";
 
+/// How long the command waits for resumed consumers to fetch their new offsets. The brokers guard the reset
+/// for longer, so a slower consumer still follows it.
+const UPTAKE_TIMEOUT: Duration = Duration::from_secs(15);
 const UPTAKE_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Which offsets are reset, and to where.

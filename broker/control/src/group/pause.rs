@@ -5,7 +5,7 @@
 //! Members learn of a change only through their heartbeats, which are events, so neither pausing nor resuming
 //! needs a timer.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use loggos_protocol::ids::MemberId;
 use loggos_protocol::kafka::consumer_protocol::{self, Partitions};
@@ -128,6 +128,15 @@ impl GroupStateMachine {
             Self::Classic(state) => state.pause == PauseStage::Released && state.phase != ClassicPhase::Empty,
             Self::Consumer(state) => state.pause != PauseStage::Running,
             Self::Share(_) | Self::Streams(_) => false,
+        }
+    }
+
+    /// The time within which a member of a group that can be paused must poll; `None` for an unknown member.
+    pub(super) fn rebalance_timeout_of(&self, member: &MemberId) -> Option<Duration> {
+        match self {
+            Self::Classic(state) => Some(state.members.get(member)?.info.rebalance_timeout),
+            Self::Consumer(state) => Some(state.members.get(member)?.profile.info.rebalance_timeout),
+            Self::Share(_) | Self::Streams(_) => None,
         }
     }
 

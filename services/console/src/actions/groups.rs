@@ -53,10 +53,12 @@ fn data_loss_obstacle(request: &Request, uncommitted: &Uncommitted) -> Result<Op
         return Ok(None);
     }
 
-    let remedies = uncommitted.remedies().join("; ");
-    Ok(uncommitted
-        .risk()
-        .map(|risk| format!("The {risk} ({remedies}). Or pass \"allow_data_loss\" to pause it anyway.")))
+    let Some(mut risk) = uncommitted.risk() else { return Ok(None) };
+    let remedies = uncommitted.remedies();
+    if !remedies.is_empty() {
+        risk += &format!(" ({})", remedies.join("; "));
+    }
+    Ok(Some(format!("The {risk}. Or pass \"allow_data_loss\" to pause it anyway.")))
 }
 
 fn committed(group: &Group) -> Offsets {
@@ -326,7 +328,7 @@ pub async fn resume(request: &Request, id: GroupId) -> Result<Plan> {
         return Err(Error::conflict(format_args!("group {id} is not paused")));
     }
 
-    // Partitions may have been added during the pause. The group is resumed even if they can't be looked up.
+    // Retention may have passed a commit during the pause. The group is resumed even if the lookup fails.
     let mut sentences =
         vec!["Its members get their partitions back, and go on from the committed offsets.".to_owned()];
     if let Ok(inspector) = request.inspect().await

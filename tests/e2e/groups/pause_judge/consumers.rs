@@ -13,7 +13,6 @@ use std::time::Duration;
 
 use loggos_client::{ConsumerError, GroupConfig, GroupConsumer, OffsetReset, Subscription};
 use loggos_harness::{Java, Process, child_log, fetched, have, root};
-use loggos_protocol::kafka::group_pause::UPTAKE_TIMEOUT;
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer};
 use rdkafka::error::KafkaResult;
 use rdkafka::{Message, Offset, TopicPartitionList};
@@ -23,7 +22,8 @@ use crate::support::librdkafka;
 const POLL: Duration = Duration::from_millis(200);
 /// A loader that has collected so many records writes them only at a revocation, and slowly.
 pub const LARGE_BATCH: usize = 200;
-const SLOW_WRITE: Duration = UPTAKE_TIMEOUT.saturating_add(Duration::from_secs(5));
+/// How long each half of such a batch takes. That is longer than a reset's command waits for the consumers.
+const SLOW_WRITE: Duration = Duration::from_secs(17);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Client {
@@ -52,7 +52,7 @@ pub enum Habit {
     Workers,
     /// Positions come from a database, and are committed only for monitoring. So a reset has no effect.
     Seeks,
-    /// Collects records, writes them without polling, and then commits. That may end long after a rewind.
+    /// Collects records, writes them without polling, and commits twice. That may end long after a rewind.
     SlowLoader,
 }
 
@@ -253,15 +253,24 @@ impl Linked {
             }
             if is_large {
                 thread::sleep(SLOW_WRITE);
+                self.commit(consumer, &batch[..batch.len() / 2])?;
+                thread::sleep(SLOW_WRITE);
             }
 
-            let mut positions = TopicPartitionList::new();
-            for (partition, last) in BTreeMap::from_iter(batch.drain(..)) {
-                positions.add_partition_offset(&self.topic, partition, Offset::Offset(last + 1))?;
-            }
-            // A rebalance refuses some of these commits, and their records are read again.
-            let _ = consumer.commit(&positions, CommitMode::Sync);
+            self.commit(consumer, &batch)?;
+            batch.clear();
         }
+        Ok(())
+    }
+
+    fn commit(&self, consumer: &BaseConsumer, written: &[Position]) -> KafkaResult<()> {
+        let mut positions = TopicPartitionList::new();
+        for (partition, last) in BTreeMap::from_iter(written.iter().copied()) {
+            positions.add_partition_offset(&self.topic, partition, Offset::Offset(last + 1))?;
+        }
+
+        // A rebalance refuses some of these commits, and their records are read again.
+        let _ = consumer.commit(&positions, CommitMode::Sync);
         Ok(())
     }
 

@@ -2,8 +2,9 @@
 //! partitions are quiet, new or without a commit.
 //!
 //! Each consumer must live, and get every record that it would have got without the pauses, apart from what
-//! a reset has named. A command may refuse only where a partition has records and no commit, and the remedy
-//! that it prints must work. A consumer that seeks must be warned of, and have its commits stored again.
+//! a reset has named. A command may refuse only a group without any commit, or where a partition has records
+//! and no commit, and the remedy that it prints must work. A consumer that seeks must be warned of, and have
+//! its commits stored again.
 //!
 //! | file | job |
 //! |---|---|
@@ -102,7 +103,7 @@ fn interop_a_pause_changes_only_what_was_asked_with_workers_and_consumers_that_s
 }
 
 #[test]
-#[ignore = "waits a minute for each seed: make interop"]
+#[ignore = "waits over a minute for each seed: make interop"]
 fn interop_a_pause_changes_only_what_was_asked_with_slow_loaders() {
     judge(&LOADERS, &Seeds::first(3));
 }

@@ -214,7 +214,7 @@ impl<'a> Trial<'a> {
         }
     }
 
-    /// Adds a partition, and gives it an offset as the guide says.
+    /// Adds a partition with a record, which the group must get whatever its policy.
     fn add_partition(&mut self) {
         let partition = self.ends.len() as i32;
         self.must(&format!("topic alter {} --partitions {}", self.name, partition + 1));
@@ -224,10 +224,6 @@ impl<'a> Trial<'a> {
         });
 
         self.produce(partition);
-        self.must(&format!(
-            "group reset-offsets {0} --topic {0}:{partition} --to-earliest --execute",
-            self.name
-        ));
     }
 
     fn draw_rewind(&mut self) -> Position {
@@ -258,7 +254,8 @@ impl<'a> Trial<'a> {
     fn pause_with(&mut self, line: &str) {
         let committed = self.runtime.block_on(self.admin.group_offsets(&self.group())).expect("offsets");
         let has_commit = |partition| committed.keys().any(|id| id.partition.raw() == partition);
-        let may_refuse = (0..).zip(&self.ends).any(|(partition, end)| *end > 0 && !has_commit(partition));
+        let is_undecided = (0..).zip(&self.ends).any(|(partition, end)| *end > 0 && !has_commit(partition));
+        let may_refuse = committed.is_empty() || is_undecided;
 
         let refusal = self.run_under_traffic(line);
         if refusal.status.success() {

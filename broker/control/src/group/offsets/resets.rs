@@ -7,16 +7,18 @@
 //! was skipped by the reset.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use loggos_protocol::ids::Offset;
-use loggos_protocol::kafka::group_pause::UPTAKE_TIMEOUT;
 
 use crate::group::TopicNamePartition;
 
 /// How many consumer positions from before an offset reset are remembered per partition, to recognize commits
 /// that would undo the reset. Each member of a group may keep committing a different position.
 const OLD_POSITIONS_MAX: usize = 8;
+/// The longest that an owner's commits are dropped while it doesn't fetch a reset offset. Some applications
+/// have rebalance timeouts of days, and the lag of those that seek would be false for as long.
+const FETCH_TIMEOUT_MAX: Duration = Duration::from_secs(300);
 
 /// The partitions whose offsets an operator has reset while the group was paused (its members had no
 /// partitions). Kept in memory only, so a group coordinator that takes a paused group over assumes that every
@@ -31,7 +33,7 @@ enum ResetFetchState {
     /// No member that owns the partition has read the new offset with OffsetFetch yet.
     Awaited {
         /// When a commit by the partition's owner was first acknowledged without being stored. From then the
-        /// owner has `UPTAKE_TIMEOUT` to fetch the new offset; afterwards its commits are stored anyway.
+        /// owner has its rebalance timeout to fetch the new offset; afterwards its commits are stored anyway.
         ///
         /// The timeout doesn't start at the assignment, because a member that is slow to poll owns the
         /// partition long before it commits or fetches. A later owner doesn't restart the timeout, or a job
@@ -39,9 +41,9 @@ enum ResetFetchState {
         first_dropped_at: Option<Instant>,
     },
     Fetched,
-    /// The partition's owner has kept committing for [`UPTAKE_TIMEOUT`] without reading the new offset with
-    /// OffsetFetch. The application evidently keeps its positions outside Kafka, so its commits are stored
-    /// again.
+    /// The partition's owner has kept committing for its rebalance timeout without reading the new offset
+    /// with OffsetFetch. The application evidently keeps its positions outside Kafka, so its commits are
+    /// stored again.
     Ignored,
 }
 
@@ -89,6 +91,8 @@ pub(crate) struct MemberCommit {
     pub offset: Offset,
     pub stored: Offset,
     pub at: Instant,
+    /// The member's `max.poll.interval.ms`, or what its client has in that place.
+    pub rebalance_timeout: Duration,
 }
 
 impl PartitionReset {
@@ -145,12 +149,15 @@ impl PartitionReset {
     }
 
     /// Whether `commit` shows that the partition's owner ignores the reset: the owner still hasn't fetched
-    /// the new offset, `UPTAKE_TIMEOUT` after its first commit was dropped.
+    /// the new offset, a rebalance timeout after its first commit was dropped. A member must poll within that
+    /// time, and a poll fetches the offset unless the application has sought to a position of its own.
     fn is_ignored_by(&self, commit: MemberCommit) -> bool {
         let ResetFetchState::Awaited { first_dropped_at: Some(first_dropped_at) } = self.uptake else {
             return false;
         };
-        commit.sender == CommitSender::Owner && commit.at >= first_dropped_at + UPTAKE_TIMEOUT
+
+        let timeout = commit.rebalance_timeout.min(FETCH_TIMEOUT_MAX);
+        commit.sender == CommitSender::Owner && commit.at >= first_dropped_at + timeout
     }
 
     fn is_undone_by(&self, commit: MemberCommit) -> bool {
@@ -306,8 +313,6 @@ impl PausedOffsetResets {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use loggos_protocol::ids::{PartitionId, TopicName};
     use proptest::prelude::*;
 
@@ -319,6 +324,7 @@ mod tests {
         resets: PausedOffsetResets,
         stored: i64,
         now: Instant,
+        rebalance_timeout: Duration,
     }
 
     fn id() -> TopicNamePartition {
@@ -327,7 +333,8 @@ mod tests {
 
     impl Partition {
         fn at_10() -> Self {
-            Self { resets: PausedOffsetResets::default(), stored: 10, now: Instant::now() }
+            let rebalance_timeout = Duration::from_secs(15);
+            Self { resets: PausedOffsetResets::default(), stored: 10, now: Instant::now(), rebalance_timeout }
         }
 
         fn reset_from_10_to(offset: i64) -> Self {
@@ -353,7 +360,13 @@ mod tests {
         /// Sends a commit, and returns the stored offset afterwards.
         fn commit(&mut self, sender: CommitSender, offset: i64) -> i64 {
             let stored = Offset::new(self.stored);
-            let commit = MemberCommit { sender, offset: Offset::new(offset), stored, at: self.now };
+            let commit = MemberCommit {
+                sender,
+                offset: Offset::new(offset),
+                stored,
+                at: self.now,
+                rebalance_timeout: self.rebalance_timeout,
+            };
             if !self.resets.drops(&id(), commit) {
                 self.stored = offset;
             }
@@ -458,6 +471,20 @@ mod tests {
         // stored.
         partition.resets.forget_overridden();
         assert_eq!(partition.commit(Withheld, 13), 13);
+    }
+
+    #[test]
+    fn the_timeout_is_the_member_s_rebalance_timeout_up_to_five_minutes() {
+        for (rebalance_timeout, timeout) in [(5, 5), (60, 60), (300, 300), (86_400, 300)] {
+            let mut partition = Partition::reset_from_10_to(0);
+            partition.rebalance_timeout = Duration::from_secs(rebalance_timeout);
+            assert_eq!(partition.commit(Owner, 11), 0);
+
+            partition.wait(timeout - 1);
+            assert_eq!(partition.commit(Owner, 12), 0);
+            partition.wait(1);
+            assert_eq!(partition.commit(Owner, 13), 13);
+        }
     }
 
     #[test]

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use loggos_protocol::ids::{BrokerId, GroupId, Timestamp};
+use loggos_protocol::ids::{BrokerId, GroupId, Timestamp, Zxid};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::registry::group::OffsetRecord;
 use loggos_protocol::registry::record::{Record, RecordError};
@@ -47,7 +47,8 @@ use crate::metadata::{ClusterView, Metadata};
 use crate::quarantine::{Quarantine, QuarantineSubject};
 use crate::timers::Timers;
 use loggos_config::BrokerConfig;
-use loggos_config::offsets_limit::CoordinatorMemory;
+use loggos_config::offset_usage::GroupFootprint;
+use loggos_config::offsets_limit::AvailableMemory;
 
 pub use crate::group::errors::code_of;
 
@@ -74,6 +75,9 @@ pub struct Group {
     pub(crate) guards: CommitGuards,
     pub(super) outsiders: StandaloneConsumers,
     pub(super) resets: PausedOffsetResets,
+    /// The registry transaction that wrote the group's configs last, when this broker first saw the group's
+    /// current pause. Partitions that were created later were created during the pause.
+    pub(super) pause_start: Option<Zxid>,
     /// The group's own record (without members) as last stored in the registry, including the time when the
     /// group became empty.
     pub(crate) head: HeadRecord,
@@ -206,11 +210,11 @@ pub struct GroupCoordinator {
     pub(crate) liveness: CoordinatorLeaseCheck,
     sessions: watch::Receiver<u64>,
     pub(super) timers: Timers<GroupId>,
-    /// The numbers of committed offsets and of share partitions in the groups that are fully in memory, by
-    /// the user who created each group. To avoid deadlocks, take no other lock while holding either mutex.
+    /// The committed offsets and the share partitions in the groups that are fully in memory, by the user
+    /// who created each group. To avoid deadlocks, take no other lock while holding either mutex.
     pub(super) loaded_offsets: Arc<Mutex<UsageByUser>>,
     pub(crate) loaded_shares: Arc<Mutex<UsageByUser>>,
-    pub(super) coordinator_memory: Mutex<CoordinatorMemory>,
+    pub(super) memory: Mutex<AvailableMemory>,
     next: AtomicU64,
 }
 
@@ -239,7 +243,7 @@ impl GroupCoordinator {
             timers: Timers::default(),
             loaded_offsets: Arc::default(),
             loaded_shares: Arc::default(),
-            coordinator_memory: Mutex::default(),
+            memory: Mutex::default(),
             next: AtomicU64::new(0),
         }
     }
@@ -395,7 +399,8 @@ impl GroupCoordinator {
 
         let creator = head.as_ref().map(|head| head.creator.clone()).unwrap_or_default();
         let holding = GroupUsage::new(&self.loaded_offsets, creator);
-        let committed = Arc::new(OffsetCache::new(nodes.fence(), offsets, topics, holding));
+        let footprint = GroupFootprint::new(id);
+        let committed = Arc::new(OffsetCache::new(nodes.fence(), footprint, offsets, topics, holding));
 
         let mut is_empty_since_assumed = false;
         let (machine, head) = if let Some(mut head) = head {
@@ -419,6 +424,7 @@ impl GroupCoordinator {
         Ok(Group {
             machine,
             resets,
+            pause_start: None,
             responders: HashMap::new(),
             nodes,
             committed,
@@ -497,6 +503,7 @@ impl GroupCoordinator {
         let config = self.config(id);
         let Group { machine, activity, .. } = &mut *group;
         let now = Instant::now();
+        let mut may_have_new_partitions = matches!(event, GroupEvent::Topics(_));
         activity.before(machine, &event, now, clock::now());
         machine.step(now, &config, event, &mut actions);
         self.quarantine.fail_point("group-step");
@@ -507,6 +514,7 @@ impl GroupCoordinator {
         for action in actions {
             match action {
                 GroupAction::Persist(change) => {
+                    may_have_new_partitions = true;
                     if let Err(error) = self.persist(&mut group, change).await {
                         tracing::warn!(group = %id, %error, "can't persist a group's state; reloading it from the registry");
                         if error.is_permanent() {
@@ -525,6 +533,11 @@ impl GroupCoordinator {
                     }
                 }
             }
+        }
+
+        if may_have_new_partitions {
+            // A failure loses nothing, because each OffsetFetch makes the same attempt before it responds.
+            let _ = self.commit_added_partitions(id, &mut group).await;
         }
     }
 

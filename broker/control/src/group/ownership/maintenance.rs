@@ -88,7 +88,7 @@ impl GroupCoordinator {
 
         {
             let mut inventory = self.inventory.lock();
-            inventory.is_complete = false;
+            inventory.begin_count();
             let moved = Vec::from_iter(inventory.ids().filter(|id| !self.coordinates(id)).cloned());
             for id in &moved {
                 inventory.remove(id);
@@ -103,7 +103,8 @@ impl GroupCoordinator {
     }
 
     /// The groups to update when the cluster's topics change from `before` to `now`: the groups in memory
-    /// whose partitions the broker assigns, and all groups with offsets in a deleted or created topic.
+    /// whose partitions the broker assigns, all groups with offsets in a deleted or created topic, and the
+    /// paused groups.
     fn affected(&self, now: &AssignableTopics, before: &AssignableTopics) -> Vec<GroupId> {
         let topics = &now.created_or_deleted_since(before);
         let is_spared = |group: &Group| {
@@ -124,7 +125,12 @@ impl GroupCoordinator {
         // Each new partition needs a znode with the group's start offset.
         let mut share_groups = inventory.readers(&(&now.changed_since(before) - topics));
         share_groups.retain(|id| inventory.get(id).is_some_and(|summary| summary.kind == Kind::Share));
-        loaded.map(|(id, _)| id.clone()).chain(inventory.readers(topics)).chain(share_groups).collect()
+
+        let mut ids = self.paused_ids();
+        ids.extend(loaded.map(|(id, _)| id.clone()));
+        ids.extend(inventory.readers(topics));
+        ids.extend(share_groups);
+        Vec::from_iter(ids)
     }
 
     /// Loads groups and applies the current topics to them. Returns false if the caller must retry.
@@ -140,8 +146,8 @@ impl GroupCoordinator {
             Ok(group) if group.machine.kind() == Kind::Share => {
                 self.follow_topics(id, group).await != Err(ErrorCode::COORDINATOR_NOT_AVAILABLE)
             }
-            Ok(group) => {
-                let is_purged = self.purge(id, &group, &self.metadata.view()).await;
+            Ok(mut group) => {
+                let is_purged = self.purge(id, &mut group, &self.metadata.view()).await;
                 self.inventory.lock().set_last_use(id, group.last_use());
                 self.perform(id, group, GroupEvent::Topics(self.topics())).await;
                 is_purged
@@ -153,7 +159,7 @@ impl GroupCoordinator {
     /// Removes the group's offsets of topics that the registry lists as deleted. Offsets of a topic that is
     /// merely missing from this broker's metadata stay until they expire, and are valid again if the topic
     /// returns. Returns false if the caller must retry.
-    async fn purge(&self, id: &GroupId, group: &LockedGroup, view: &ClusterView) -> bool {
+    async fn purge(&self, id: &GroupId, group: &mut LockedGroup, view: &ClusterView) -> bool {
         let offsets = group.committed.offsets();
         let committed = Arc::clone(&group.committed);
         let stale: Vec<_> =
@@ -179,9 +185,14 @@ impl GroupCoordinator {
             }
         }
 
-        if !obsolete.is_empty() {
-            tracing::info!(group = %id, offsets = obsolete.len(), "offsets of deleted topics are removed");
+        if obsolete.is_empty() {
+            return true;
         }
+        if obsolete.len() == offsets.len() && self.note_purge(group).await.is_err() {
+            return false;
+        }
+
+        tracing::info!(group = %id, offsets = obsolete.len(), "offsets of deleted topics are removed");
         self.remove_offsets(id, &committed, obsolete).await.is_ok()
     }
 
@@ -242,7 +253,9 @@ impl GroupCoordinator {
         // Delete an empty group that has no offsets. Its first commit may still be in flight, so `remove`
         // waits for that write and then tests `has_no_offsets` again.
         let has_no_offsets = |committed: &OffsetCache| committed.len() == 0;
-        let is_unused = group.head.empty_since.is_some() && has_no_offsets(&group.committed);
+        let is_unused = group.head.empty_since.is_some()
+            && has_no_offsets(&group.committed)
+            && !self.awaits_undelete(&group);
         drop(group);
         if is_unused && self.remove(id, has_no_offsets).await.is_ok() {
             tracing::info!(group = %id, "a group without members and offsets is removed");

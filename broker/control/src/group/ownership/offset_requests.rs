@@ -238,15 +238,21 @@ impl GroupCoordinator {
         mut rejected: RejectedPartitions,
     ) -> Result<AcceptedCommit, ErrorCode> {
         group.note_creator(user);
-        if let Err(code) = self.check_room_for_offsets(id, &group, &changed) {
-            let new = changed.extract_if(.., |(partition, _)| !group.committed.contains(partition));
-            rejected.extend(new.map(|(partition, _)| (partition, code)));
-        }
+        let reserved = match self.reserve_offsets(id, &group, &changed) {
+            Ok(reserved) => reserved,
+            Err(code) => {
+                let new =
+                    changed.extract_if(.., |(partition, _)| group.committed.latest(partition).is_none());
+                rejected.extend(new.map(|(partition, _)| (partition, code)));
+                None
+            }
+        };
         if changed.is_empty() {
             return Ok(AcceptedCommit { rejected, written: None });
         }
 
         self.ensure_node(&mut group).await?;
+        drop(reserved);
         let changes = changed.into_iter().map(|(partition, record)| (partition, Some(record)));
         let receiver = self.committer.submit(id, &group.committed, changes)?;
         // Returning releases the group's lock before the write is done. That is fine, because a queued commit
@@ -326,7 +332,7 @@ impl GroupCoordinator {
         requested: Option<&[TopicNamePartition]>,
     ) -> Result<OffsetsByPartition, ErrorCode> {
         let view = self.metadata.view();
-        let group = match self.lock_group(id).await {
+        let mut group = match self.lock_group(id).await {
             Ok(group) => group,
             Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL) if caller.is_none() => {
                 // This error means that the group has no coordinator, and its members commit directly to the
@@ -342,6 +348,7 @@ impl GroupCoordinator {
         if let Some((member, epoch)) = caller {
             group.machine.may_fetch(&member, epoch).ok()?;
         }
+        self.commit_added_partitions(id, &mut group).await?;
 
         let committed = Arc::clone(&group.committed);
         drop(group);

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use loggos_boxed::boxed;
-use loggos_protocol::ids::{GroupId, MemberId, Offset, Timestamp, TopicPartition};
+use loggos_protocol::ids::{GroupId, MemberId, Offset, Timestamp, TopicName, TopicPartition};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::group_pause::{GroupPause, PauseHolder, Reset};
 use loggos_protocol::registry::group::{GroupMark, RunBy};
@@ -20,7 +20,7 @@ use crate::group::event::{CallingMember, GroupEvent};
 use crate::group::offsets::committed::{OffsetList, is_current};
 use crate::group::offsets::resets::{CommitSender, MemberCommit};
 use crate::group::pause::PauseObstacle;
-use crate::group::record::HeadRecord;
+use crate::group::record::{HeadRecord, Kind};
 
 loggos_metrics::declare! {
     pub(super) GROUP_COMMITS_DROPPED_TOTAL: Counter(Count) = "loggos_group_commits_dropped_total",
@@ -39,10 +39,13 @@ impl GroupCoordinator {
     /// As [`GroupCoordinator::request`], but a member-run group has a status too.
     #[boxed]
     pub async fn pause_status(&self, id: &GroupId) -> Result<GroupPause, ErrorCode> {
-        let group = match self.lock_group(id).await {
+        let mut group = match self.lock_group(id).await {
             Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL) => return Ok(member_run_status()),
             locked => locked?,
         };
+
+        // Tools request the status before they change or end a pause, which erases when the pause began.
+        self.commit_added_partitions(id, &mut group).await?;
         if self.pause_in_force(id, &group).is_none() || group.machine.has_released() {
             return Ok(self.status_of(id, &group));
         }
@@ -102,6 +105,7 @@ impl GroupCoordinator {
             if is_guarded { group.machine.owners_among([member].into_iter()) } else { BTreeMap::new() };
 
         let at = Instant::now();
+        let rebalance_timeout = group.machine.rebalance_timeout_of(member).unwrap_or_default();
         offsets.retain(|(partition, record)| {
             // A partition without a committed offset has no reset to protect, so keep its commit.
             let Some(stored) = self.stored_offset(group, partition) else { return true };
@@ -113,7 +117,7 @@ impl GroupCoordinator {
             } else {
                 CommitSender::OtherMember
             };
-            let commit = MemberCommit { sender, offset: record.offset, stored, at };
+            let commit = MemberCommit { sender, offset: record.offset, stored, at, rebalance_timeout };
             let is_dropped = group.resets.drops(partition, commit);
             if is_dropped {
                 GROUP_COMMITS_DROPPED_TOTAL.increment(1);
@@ -196,7 +200,7 @@ impl GroupCoordinator {
     /// When the group's current pause ends; `None` if the group isn't paused. A group that can't be paused,
     /// such as a Kafka Streams application, ignores `loggos.group.paused.until`. That config may have been
     /// set before the members joined and revealed the group's type.
-    fn pause_in_force(&self, id: &GroupId, group: &Group) -> Option<Timestamp> {
+    pub(super) fn pause_in_force(&self, id: &GroupId, group: &Group) -> Option<Timestamp> {
         let until = self.metadata.view().group_paused_until(id, clock::now)?;
         if PauseObstacle::of(&group.machine.head()).is_some() {
             return None;
@@ -212,6 +216,15 @@ impl GroupCoordinator {
         let unfetched = group.resets.unfetched().filter(|(topic, _)| topics.contains(topic));
         status.unfetched =
             unfetched.map(|(topic, index)| TopicPartition::new(topic.clone(), *index)).collect();
+
+        let view = self.metadata.view();
+        let has_uncommitted = |name: &&TopicName| {
+            view.topics.get(*name).is_some_and(|topic| !Self::uncommitted_in(group, topic).is_empty())
+        };
+        if group.machine.kind() != Kind::Share {
+            status.has_no_commit = self.committed_topics(group).is_empty();
+            status.uncommitted_topics = topics.iter().filter(has_uncommitted).cloned().collect();
+        }
         status.topics = topics.into_iter().collect();
 
         let Some(until) = self.pause_in_force(id, group) else {

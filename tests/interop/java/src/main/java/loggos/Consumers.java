@@ -54,6 +54,10 @@ public final class Consumers {
         if (words[2].equals("Cooperative")) {
             config.put("partition.assignment.strategy", CooperativeStickyAssignor.class.getName());
         }
+        if (habit.equals("Seeks")) {
+            // After a reset, the commits of such a consumer are dropped for this long.
+            config.put("max.poll.interval.ms", 20_000);
+        }
         if (words[4].equals("Earliest")) {
             config.put("auto.offset.reset", "earliest");
         }
