@@ -111,7 +111,7 @@ fn a_redrive_republishes_no_aborted_or_open_record_that_is_about_to_expire() {
     member.acknowledge(&[0, 2, 4].map(|offset| ack(offset..=offset, REJECT)));
     queue.wait_until_finished(5);
     assert_eq!(
-        queue.cli("group redrive undone"),
+        queue.cli("group redrive undone --republish"),
         format!("returned 2 records and republished 1 record of {target}\n")
     );
     assert_eq!(member.acquire(3), attempt([0, 4, 5], 1));

@@ -96,7 +96,7 @@ fn a_redrive_returns_each_letter_once_to_a_live_group_and_republishes_what_is_go
 }
 
 #[test]
-fn a_redrive_republishes_only_what_is_gone_or_about_to_expire() {
+fn a_redrive_republishes_only_on_request_and_only_what_is_gone_or_about_to_expire() {
     let queue = Queue::new("mixed", &[]);
     queue.add_dead_letter_topic(1, true);
     queue.produce(0..3);
@@ -114,7 +114,16 @@ fn a_redrive_republishes_only_what_is_gone_or_about_to_expire() {
     member.acknowledge(&[ack(1..=2, ACCEPT), ack(3..=3, REJECT)]);
     queue.wait_until_finished(4);
     queue.cli("topic alter mixed --config retention.ms=59000");
-    assert_eq!(queue.cli("group redrive mixed"), "republished 1 record of dlq.mixed\n");
+    let refusal = failure(&queue, "group redrive mixed");
+    let hold = "group configure mixed loggos.share.retention.hold.topics=mixed";
+    assert!(refusal.contains(hold) && refusal.contains("--republish"), "{refusal}");
+    assert_eq!(queue.cli("group redrive mixed --republish"), "republished 1 record of dlq.mixed\n");
+
+    assert_eq!(member.acquire(1), [(4, 1)]);
+    member.acknowledge(&[ack(4..=4, REJECT)]);
+    queue.wait_until_finished(5);
+    queue.cli(hold);
+    assert_eq!(queue.cli("group redrive mixed"), "returned 1 record of dlq.mixed\n");
 }
 
 #[test]

@@ -18,6 +18,7 @@ use loggos_protocol::batch::Compression;
 use loggos_protocol::ids::{GroupId, Offset, PartitionId, Timestamp, TopicId, TopicName, TopicPartition};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::redrive::{HEADER_PREFIX, LETTER_BYTES_MAX, bookmark_group, letter_header};
+use loggos_protocol::printable::shell_word;
 use loggos_registry::clock;
 use loggos_runtime::described_configs::DescribedConfigs;
 use loggos_runtime::exit::Failure;
@@ -30,11 +31,14 @@ const LETTERS_MAX: usize = 500;
 const FETCH_BYTES: usize = 256 * 1024;
 /// A record is reopened only if a fifth of its retention is left, within these bounds.
 const MARGIN_MS: (i64, i64) = (60_000, 86_400_000);
+const HOLD_TOPICS: &str = "loggos.share.retention.hold.topics";
+const HOLD_MS: &str = "loggos.share.retention.hold.ms";
 
 /// How letters are returned.
 #[derive(Clone, Copy, Debug)]
 pub struct RedriveOptions {
-    /// Where a record no longer exists, produce its letter's copy, and skip a letter without a copy.
+    /// Produce a record again if it is about to expire, and its letter's copy if it no longer exists. Skip a
+    /// letter that has neither.
     pub republish: bool,
     /// Only count the letters.
     pub dry_run: bool,
@@ -154,19 +158,45 @@ fn is_denied(error: &ClientError) -> bool {
     )
 }
 
-/// The age up to which a reopened record of a topic will last until it is delivered. `None` if records of
-/// any age are reopened.
-fn reopening_age_ms(topic: &TopicName, own: &[ConfigValue], group: &[ConfigValue]) -> Option<i64> {
-    // In a compacted topic, a republished record would supersede later values of its key.
-    if own.value("cleanup.policy") != Some("delete") {
-        return None;
+/// The topics whose retention waits for a group with these configs.
+fn held_topics(group: &[ConfigValue]) -> Vec<&str> {
+    let names = group.value(HOLD_TOPICS).unwrap_or_default().split(',');
+    names.map(str::trim).filter(|name| !name.is_empty()).collect()
+}
+
+/// A topic whose records are returned.
+#[derive(Clone, Copy)]
+struct SourceTopic {
+    id: TopicId,
+    /// The age up to which a reopened record will last until it is delivered. `None` if age deletes no
+    /// record, or the user may not see the topic's configs.
+    reopening_age_ms: Option<i64>,
+    is_compacted: bool,
+}
+
+impl SourceTopic {
+    fn new(name: &TopicName, id: TopicId, own: &[ConfigValue], group: &[ConfigValue]) -> Self {
+        let is_held = held_topics(group).contains(&name.as_str());
+        let hold_ms = if is_held { group.limit(HOLD_MS).unwrap_or(0) } else { 0 };
+
+        let reopening_age_ms = own.retention_ms().map(|retention_ms| {
+            let kept_ms = retention_ms.saturating_add(hold_ms);
+            kept_ms - (kept_ms / 5).clamp(MARGIN_MS.0, MARGIN_MS.1)
+        });
+        Self { id, reopening_age_ms, is_compacted: own.compacts() }
     }
 
-    let held = group.value("loggos.share.retention.hold.topics").unwrap_or_default();
-    let is_held = held.split(',').any(|name| name.trim() == topic.as_str());
-    let hold = if is_held { group.limit("loggos.share.retention.hold.ms").unwrap_or(0) } else { 0 };
-    let kept = own.limit("retention.ms")?.saturating_add(hold);
-    Some(kept - (kept / 5).clamp(MARGIN_MS.0, MARGIN_MS.1))
+    fn is_about_to_expire(&self, record: &Record) -> bool {
+        let created = record.timestamp.raw();
+        created >= 0 && self.reopening_age_ms.is_some_and(|max| clock::now().raw() - created > max)
+    }
+}
+
+/// Why a redrive without `--republish` stops at a letter.
+#[derive(Clone, Copy)]
+enum StopReason {
+    RecordGone,
+    RecordExpiring { can_republish: bool },
 }
 
 fn message_of(Record { key, value, mut headers, .. }: Record) -> Message {
@@ -186,8 +216,7 @@ struct Redrive<'a> {
     producer: &'a Producer,
     options: RedriveOptions,
     configs: &'a [ConfigValue],
-    /// The id and the reopening age of the source topics so far.
-    topics: BTreeMap<TopicName, (TopicId, Option<i64>)>,
+    topics: BTreeMap<TopicName, SourceTopic>,
     /// The records that this run has handled. An older broker may have written a letter twice.
     seen: BTreeSet<(TopicId, PartitionId, Offset, u64)>,
     report: RedriveReport,
@@ -301,38 +330,43 @@ impl Redrive<'_> {
             )));
         }
 
-        let (topic, max_age_ms) = self.topic(&source.topic).await?;
-        let will_last = |record: &Record| {
-            let created = record.timestamp.raw();
-            created < 0 || max_age_ms.is_none_or(|max| clock::now().raw() - created <= max)
-        };
-
+        let topic = self.topic(&source.topic).await?;
         let mut offsets = BTreeSet::new();
         let mut messages = Vec::new();
-        let mut gone = None;
-        let mut expiring = BTreeSet::new();
+        let mut stop = None;
         for letter in letters {
             // Without a topic id, only its copy tells a letter from one of a recreated topic.
             let content = letter.copy.as_ref().map(|copy| (&copy.key, &copy.value));
             let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(content);
-            let key = (letter.topic_id.unwrap_or(topic), source.partition, letter.offset, hash);
+            let key = (letter.topic_id.unwrap_or(topic.id), source.partition, letter.offset, hash);
             if self.seen.contains(&key) {
                 continue;
             }
 
-            let original = self.record_at(letter).await?.filter(|(found, _)| letter.is_about(topic, found));
+            let original =
+                self.record_at(letter).await?.filter(|(found, _)| letter.is_about(topic.id, found));
             match (original, &letter.copy) {
-                // A republished record is committed, whatever becomes of its original.
-                (Some((record, uncommitted)), _) if uncommitted.is_some() || will_last(&record) => {
+                (Some((record, _)), _) if !topic.is_about_to_expire(&record) => {
                     offsets.insert(letter.offset);
                 }
-                (Some((record, _)), _) => {
-                    expiring.insert(letter.offset);
-                    messages.push(message_of(record));
+                (Some((record, uncommitted)), _) => {
+                    // A republished record would be committed, whatever becomes of its original. In a
+                    // compacted topic, it would supersede the later values of its key.
+                    let can_republish = uncommitted.is_none() && !topic.is_compacted;
+                    if !self.options.republish {
+                        stop = Some((letter, StopReason::RecordExpiring { can_republish }));
+                        break;
+                    }
+
+                    if can_republish {
+                        messages.push(message_of(record));
+                    } else {
+                        offsets.insert(letter.offset);
+                    }
                 }
                 // Nothing confirms such a copy, which any writer of the dead-letter topic could have made up.
                 (None, _) if !self.options.republish => {
-                    gone = Some(letter);
+                    stop = Some((letter, StopReason::RecordGone));
                     break;
                 }
                 (None, Some(copy)) => messages.push(copy.clone()),
@@ -342,14 +376,7 @@ impl Redrive<'_> {
         }
 
         if !self.options.dry_run {
-            match self.republish(source, &messages).await {
-                // Without --republish, all messages are of records that still exist, and can be reopened.
-                Err(error) if !self.options.republish && is_denied(&error) => {
-                    offsets.append(&mut expiring);
-                    messages.clear();
-                }
-                result => result?,
-            }
+            self.republish(source, &messages).await?;
             if !offsets.is_empty() {
                 self.admin.redrive(self.group, source, &offsets).await?;
             }
@@ -359,17 +386,47 @@ impl Redrive<'_> {
         self.report.republished += messages.len();
 
         // The brokers have acknowledged all that was republished or reopened, so the progress may pass those
-        // letters. It stops at a letter whose record is gone, and the next run begins there.
-        let next = match gone {
-            Some(letter) => letter.at,
-            None => letters[letters.len() - 1].at.next(),
+        // letters. It never passes the letter at which this run stops, so the next run begins there.
+        let Some((letter, reason)) = stop else {
+            return Ok(self.save(id, letters[letters.len() - 1].at.next()).await?);
         };
-        self.save(id, next).await?;
+        self.save(id, letter.at).await?;
+        Err(Failure::Failed(self.explain_stop(id, letter, reason)))
+    }
 
-        let Some(Letter { at, offset, copy, .. }) = gone else { return Ok(()) };
-        let remedy = if copy.is_some() { "return its copy" } else { "skip all such letters" };
-        let advice = format!("{remedy} with --republish, or {}", self.how_to_skip(id, *at));
-        Err(Failure::Failed(format!("record {offset} of {source} no longer exists; {advice}")))
+    /// Why a letter in the partition `id` of the dead-letter topic is left, and how to get past it.
+    fn explain_stop(&self, id: &TopicPartition, letter: &Letter, reason: StopReason) -> String {
+        let Letter { at, source, offset, copy, .. } = letter;
+        match reason {
+            StopReason::RecordGone => {
+                let remedy = if copy.is_some() { "return its copy" } else { "skip all such letters" };
+                let skip = self.how_to_skip(id, *at);
+                format!("record {offset} of {source} no longer exists; {remedy} with --republish, or {skip}")
+            }
+            StopReason::RecordExpiring { can_republish } => {
+                let hold = self.how_to_hold(&source.topic);
+                let remedy = if can_republish {
+                    "produce it again, for every group,"
+                } else {
+                    "deliver it again at that risk"
+                };
+                format!(
+                    "record {offset} of {source} is about to expire, perhaps before a worker gets it; {hold} and \
+                     redrive again, or {remedy} with --republish"
+                )
+            }
+        }
+    }
+
+    fn how_to_hold(&self, topic: &TopicName) -> String {
+        let configure = format!("loggos group configure {}", shell_word(self.group.as_str()));
+        let mut held = held_topics(self.configs);
+        if held.contains(&topic.as_str()) {
+            return format!("lengthen the hold with `{configure} {HOLD_MS}=MILLISECONDS`");
+        }
+
+        held.push(topic.as_str());
+        format!("hold the retention with `{configure} {HOLD_TOPICS}={}`", held.join(","))
     }
 
     fn how_to_skip(&self, TopicPartition { topic, partition }: &TopicPartition, letter: Offset) -> String {
@@ -381,7 +438,7 @@ impl Redrive<'_> {
         )
     }
 
-    async fn topic(&mut self, name: &TopicName) -> Result<(TopicId, Option<i64>), ClientError> {
+    async fn topic(&mut self, name: &TopicName) -> Result<SourceTopic, ClientError> {
         if !self.topics.contains_key(name) {
             let own = if self.admin.lacks_on_topic(name, Operation::DescribeConfigs).await {
                 Vec::new()
@@ -392,24 +449,12 @@ impl Redrive<'_> {
                 }
             };
             let id = self.admin.cluster().topic(name).await?.id;
-            self.topics.insert(name.clone(), (id, reopening_age_ms(name, &own, self.configs)));
+            self.topics.insert(name.clone(), SourceTopic::new(name, id, &own, self.configs));
         }
         Ok(self.topics[name])
     }
 
     async fn republish(&self, source: &TopicPartition, messages: &[Message]) -> Result<(), ClientError> {
-        // The attempt would leave a denial in the audit log, although a redrive can do without Write.
-        let topic = &source.topic;
-        if !messages.is_empty()
-            && !self.options.republish
-            && self.admin.operations_on_visible_topic(topic).await.lacks(Operation::Write)
-        {
-            return Err(ClientError::refused(
-                format!("writing to {source}"),
-                ErrorCode::TOPIC_AUTHORIZATION_FAILED,
-            ));
-        }
-
         let mut deliveries = Vec::new();
         for message in messages {
             deliveries.push(self.producer.queue(&source.topic, Some(source.partition), message).await?);

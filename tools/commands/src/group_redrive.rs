@@ -14,8 +14,8 @@ use crate::Failure;
 #[derive(Args)]
 #[group(skip)]
 pub struct Options {
-    /// If the original record is deleted, produce the dead letter's copy to the original partition, where
-    /// every group receives it. Dead letters without a copy are skipped
+    /// Produce a record again if it is about to expire, or the dead letter's copy if the record is deleted.
+    /// Every group then receives it. Dead letters with neither a record nor a copy are skipped
     #[arg(long)]
     republish: bool,
 

@@ -58,7 +58,7 @@ pub fn figures(group: &Group, settings: &[Config]) -> Html {
 pub fn redrive_form(request: &Request, group: &Group) -> Html {
     let republish = html! {
         label.check {
-            input type="checkbox" name="republish"; "Where a record is gone, produce its letter's copy for every group"
+            input type="checkbox" name="republish"; "Where a record is gone or about to expire, produce it again for every group"
         }
     };
     html! {
