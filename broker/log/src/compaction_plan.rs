@@ -7,11 +7,6 @@ use serde::{Deserialize, Serialize};
 use crate::TopicConfig;
 use crate::policy::SegmentSummary;
 
-/// The minimum size and age of an active segment that is rolled only because the log has reached
-/// `min.cleanable.dirty.ratio`. Each roll costs a sync, which isn't worthwhile for a small log.
-const ROLL_BYTES_MIN: u64 = 1 << 20;
-const ROLL_AGE_MIN_MS: i64 = 60_000;
-
 /// How far a log has been compacted. The checkpoint stores this state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct CompactionProgress {
@@ -134,15 +129,11 @@ impl CompactionPlanner {
     }
 
     /// Whether to roll the active segment so that its records can be compacted, even if nothing more is
-    /// appended.
+    /// appended. Only the topic's configs bring that forward, since consumers that fall behind rely on
+    /// finding every change in the active segment, as in Kafka.
     pub(super) fn must_roll(&self, segment_ms: i64, now: Timestamp) -> bool {
         let Some(active) = self.segments.last().filter(|active| active.len > 0) else { return false };
-        let open_for = age(active.begun, now);
-        let (clean, dirty) = self.split();
-        let is_worthwhile = active.len >= ROLL_BYTES_MIN
-            && open_for >= ROLL_AGE_MIN_MS.max(self.config.min_compaction_lag_ms)
-            && dirty_ratio(clean, dirty) >= self.config.min_cleanable_dirty_ratio;
-        is_worthwhile || open_for >= segment_ms || self.is_overdue(active, now)
+        age(active.begun, now) >= segment_ms || self.is_overdue(active, now)
     }
 
     fn is_overdue(&self, segment: &SegmentSummary, now: Timestamp) -> bool {
@@ -204,7 +195,7 @@ mod tests {
             let time = Timestamp::new(n * 100);
             SegmentSummary {
                 base: Offset::new(n * 10),
-                len: ROLL_BYTES_MIN,
+                len: 1 << 20,
                 first_timestamp: Some(time),
                 max_timestamp: Some(time),
                 begun: time,
@@ -248,15 +239,15 @@ mod tests {
     }
 
     #[test]
-    fn an_idle_active_segment_is_closed() {
+    fn an_idle_active_segment_is_closed_only_by_its_age_or_the_maximum_lag() {
         let rolls = |log: &CompactionPlanner, segment_ms, age: i64| {
             log.must_roll(segment_ms, Timestamp::new(300 + age))
         };
-        assert!(!rolls(&planner(0), i64::MAX, 59_999) && rolls(&planner(0), i64::MAX, 60_000));
-        let mut clean = planner(30);
-        assert!(!rolls(&clean, i64::MAX, 60_000) && rolls(&clean, 50, 50));
-        clean.config.max_compaction_lag_ms = 7;
-        assert!(rolls(&clean, i64::MAX, 7));
+        let mut dirty = planner(0);
+        assert!(!rolls(&dirty, i64::MAX, 86_400_000));
+        assert!(!rolls(&dirty, 50, 49) && rolls(&dirty, 50, 50));
+        dirty.config.max_compaction_lag_ms = 7;
+        assert!(!rolls(&dirty, i64::MAX, 6) && rolls(&dirty, i64::MAX, 7));
     }
 
     #[test]
