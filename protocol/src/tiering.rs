@@ -123,6 +123,11 @@ pub struct StoreFacts {
     pub interval_ms: i64,
     /// Why the last snapshot failed, or is inexact.
     pub snapshot_problems: Vec<String>,
+    /// The topics whose records the backup lacks, because they are not tiered and haven't opted out.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub untiered_topics: Vec<TopicName>,
+    /// How many more such topics there are, which the client may not describe.
+    pub hidden_untiered_topics: usize,
 }
 
 /// A kept snapshot.
@@ -159,6 +164,11 @@ impl Undo {
 /// The command that forks `topic` as it was in this very `snapshot`.
 pub fn undo_command(topic: &TopicName, snapshot: SnapshotFacts) -> String {
     format!("{} --at @{} --exact", fork_command(topic), snapshot.time)
+}
+
+/// The command that tiers an existing `topic`, and so adds it to the backup.
+pub fn enable_command(topic: &TopicName) -> String {
+    format!("loggos topic alter {topic} --config remote.storage.enable=true")
 }
 
 /// The start of a command that forks `topic` under another name.
@@ -211,6 +221,18 @@ pub struct ForkReport {
     pub omits_deleted: bool,
     /// The fork's partitions, in order.
     pub partitions: Vec<ForkedPartition>,
+    /// `None` unless the fork has the name of its deleted source. Brokers up to 0.9.0 restore no group.
+    pub groups: Option<RestoredGroups>,
+}
+
+/// The groups that had offsets or share partitions in a topic that is undeleted.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RestoredGroups {
+    /// The groups that have their positions again.
+    pub restored: usize,
+    /// The groups that no longer exist, and have got nothing.
+    pub gone: usize,
 }
 
 /// What a partition of a fork begins with.

@@ -3,6 +3,7 @@
 import subprocess
 import time
 from collections.abc import Callable
+from contextlib import closing, suppress
 from dataclasses import dataclass
 
 from cluster import LoopbackCluster
@@ -100,3 +101,22 @@ def read(cluster: LoopbackCluster, topic: str, partitions: int) -> set[bytes]:
     finally:
         consumer.close()
     return values
+
+
+def commit(cluster: LoopbackCluster, group: str, topic: str, offsets: dict[int, int]) -> None:
+    """Commits an offset for each partition, from outside the group."""
+    places = [TopicPartition(topic, partition, offset) for partition, offset in offsets.items()]
+
+    def is_committed() -> bool:
+        with suppress(KafkaException), closing(Consumer({**cluster.client_config, "group.id": group})) as consumer:
+            consumer.commit(offsets=places, asynchronous=False)
+        return committed(cluster, group, topic, len(offsets)) == offsets
+
+    eventually(f"{group} has committed", is_committed)
+
+
+def committed(cluster: LoopbackCluster, group: str, topic: str, partitions: int) -> dict[int, int]:
+    """The group's offsets, by the partitions that have one."""
+    with closing(Consumer({**cluster.client_config, "group.id": group})) as consumer:
+        places = consumer.committed([TopicPartition(topic, number) for number in range(partitions)], DEADLINE_SECONDS)
+    return {place.partition: place.offset for place in places if place.offset >= 0}

@@ -3,7 +3,8 @@
 A seed draws the mistakes, the topics' sizes and the restarts during each, while others create and delete topics. It doesn't
 fix the processes' timing. Every backed-up record must return, or the undo must fail and say why. Within the limits that
 docs/guides/tiered-storage.md states, it may fail only to name offsets that the topic has deleted since. A producer writes all the
-while, and each record that it was acknowledged must be in the topic, in the fork, or among those offsets.
+while, and each record that it was acknowledged must be in the topic, in the fork, or among those offsets. An undelete
+must also return the offsets of a stopped group.
 """
 
 import argparse
@@ -26,6 +27,7 @@ from others import FLOOD_RECORDS, FLOOD_TOPICS, Others
 SERVER_FLAGS = [
     *("--threads", "1", "--session-timeout-ms", "4000", "--lease-ms", "1500", "--heartbeat-ms", "300"),
     *("--set", "log.retention.check.interval.ms=500", "--set", "loggos.journal.bytes=16777216"),
+    *("--set", "offsets.retention.check.interval.ms=1000"),
 ]
 MISTAKES_PER_SEED = 3
 # More snapshots than the cluster keeps for being the newest.

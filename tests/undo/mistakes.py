@@ -15,6 +15,8 @@ from cluster import LoopbackCluster
 from traffic import Acknowledged, Traffic
 
 DAY_MS = 86_400_000
+# The group that has read some of a topic that is deleted, and is stopped.
+READERS = "readers"
 # A deletion goes ahead without its snapshot after so long.
 SNAPSHOT_SECONDS = 8
 # What a command or an undo says of that.
@@ -44,6 +46,8 @@ class Victim:
     may_be_displaced: bool = False
     # Whether the topic itself keeps some of the backed-up records, so that the fork needs only the rest.
     survives: bool = False
+    # The committed offsets of `READERS`, by partition, which an undelete must return.
+    offsets: dict[int, int] = field(default_factory=dict)
 
 
 def now() -> str:
@@ -142,6 +146,11 @@ class Operator:
 
     def delete_topic(self) -> Victim:
         victim = self.prepare("deleted", 0)
+        # Each partition has at least two records.
+        victim.offsets = {partition: self.draw.randint(0, 2) for partition in range(victim.partitions)}
+        client.commit(self.cluster, READERS, victim.name, victim.offsets)
+        client.back_up(self.cluster)
+
         time.sleep(self.lifetime_seconds)
         self.commit(victim, ["delete", victim.name], lambda _: bool(self.cluster.partitions(victim.name)))
         victim.undo = ["topic", "undelete", victim.name]
@@ -229,6 +238,10 @@ class Operator:
             raise Fault(
                 f"{undo} brings back {len(promised & values)} of {len(promised)} records, and says: {outcome.text.splitlines()[-1]}"
             )
+
+        offsets = client.committed(self.cluster, READERS, victim.name, victim.partitions) if is_undelete else {}
+        if offsets != victim.offsets:
+            raise Fault(f"{undo} returns the offsets {offsets} instead of {victim.offsets}: {outcome.text}")
 
         # A fork by time is no undo that a command has promised: it only warns of its snapshot's age.
         lost = [record for record in acknowledged if record.value not in restored and record.value not in remaining]

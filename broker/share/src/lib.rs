@@ -11,6 +11,7 @@
 //! | `runs` | the unfinished records, indexed by what they wait for |
 //! | `keys` | which record of each key is next, in a group that keeps the keys' order |
 //! | `stored` | the form in the registry |
+//! | `restored` | what a snapshot's states become in a restore or an undelete |
 //! | `tally` | what has become of how many records |
 //! | `writer` | which bytes to write, and the outcome of a write without a response |
 
@@ -18,6 +19,7 @@ mod acknowledgement;
 mod keys;
 mod partition;
 mod policy;
+mod restored;
 mod runs;
 mod stored;
 mod tally;
@@ -32,6 +34,7 @@ pub use partition::{
     SharePartition, Status,
 };
 pub use policy::{AT_ONCE, Now, Policy, Portion, Suspect, Turn, Uptime, WAITING_MAX};
+pub use restored::{NewerState, RestoredShares};
 pub use stored::{Cause, Next, OpenRun, PendingLetters, Stored, StoredError};
 pub use tally::{Fate, Tally};
 pub use writer::{BaseChange, NodeStat, Outcome, Write};

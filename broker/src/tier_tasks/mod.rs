@@ -14,7 +14,7 @@
 //! | `pre_deletion_snapshot` | the snapshots for which deletions and shutdowns wait |
 //! | `deletion` | stops a topic's appends, so that its last snapshot has every record |
 //! | `backup` | ownership of the bucket, snapshots and garbage collection |
-//! | `fork` | creates a topic that shares another topic's parts |
+//! | `fork` | creates a topic that shares another topic's parts; returns an undeleted topic's offsets |
 //! | `status` | what tools and the console show |
 //! | `peers` | asks other brokers for their tiering status |
 

@@ -10,6 +10,7 @@ use loggos_protocol::sentences::{GARBAGE_IS_LEFT, OBJECTS_ARE_MISSING, VANISHED_
 use loggos_protocol::tiering::{PartitionTier, SnapshotFacts, StoreFacts, TierFacts, TierQuery};
 use loggos_registry::{RegistryError, clock};
 use loggos_tier::catalog::{self, CATALOG, Catalog, Purpose, STATUS, Status};
+use loggos_tier::coverage::is_left_out;
 use loggos_tier::snapshot::Summary;
 use parking_lot::Mutex;
 
@@ -104,9 +105,27 @@ impl TierStatusReporter {
         }
 
         if may_describe(Resource::CLUSTER) {
-            facts.store = Some(self.store(backlog_bytes, lost).await);
+            let mut store = self.store(backlog_bytes, lost).await;
+            self.add_untiered_topics(&mut store, &may_describe);
+            facts.store = Some(store);
         }
         facts
+    }
+
+    fn add_untiered_topics(&self, store: &mut StoreFacts, may_describe: &dyn Fn(Resource<'_>) -> bool) {
+        // A store in the data directory is no backup, and tiers only the topics that ask for it.
+        if self.is_in_data_dir {
+            return;
+        }
+
+        let view = self.tier.table.view();
+        for topic in view.topics.values().filter(|topic| is_left_out(&topic.name, &topic.configs)) {
+            if may_describe(Resource::topic(topic.name.as_str())) {
+                store.untiered_topics.push(topic.name.clone());
+            } else {
+                store.hidden_untiered_topics += 1;
+            }
+        }
     }
 
     /// Makes this broker's replicas of these topics refuse appends, before the topics' deletion. Returns, by

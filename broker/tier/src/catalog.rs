@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use loggos_boxed::boxed;
 use loggos_protocol::ids::{BrokerId, Timestamp, TopicName};
+use loggos_protocol::registry::path::TIER;
 use loggos_protocol::registry::record::Record;
 use loggos_registry::{Op, Registry, RegistryError, Znode};
 use serde::{Deserialize, Serialize};
 
 use crate::snapshot::{Header, Summary};
 
-const TIER: &str = "/tier";
 /// The node of the [`Catalog`]. A fork from a snapshot checks its version, since garbage collection follows
 /// only a change of it.
 pub const CATALOG: &str = "/tier/catalog";

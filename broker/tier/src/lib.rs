@@ -18,6 +18,7 @@
 //! | `catalog` | what the registry knows of snapshots |
 //! | `ownership` | whose a bucket is |
 //! | `liveness` | whether its owner still runs |
+//! | `coverage` | which topics a backup should have (pure) |
 //! | `choice` | which snapshot a restore takes |
 //! | `decisions` | how the tails of a snapshot end, for a restore (pure) |
 //! | `tails` | turns those tails into parts |
@@ -34,6 +35,7 @@
 pub mod catalog;
 pub mod choice;
 pub mod collect;
+pub mod coverage;
 pub mod decisions;
 pub mod deleters;
 mod error;

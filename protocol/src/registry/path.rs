@@ -71,6 +71,8 @@ pub const GROUPS: &str = "/consumers";
 pub const EXPIRED_SHARE_GROUPS: &str = "/cluster/expired_share_groups";
 /// Transactional ids. It exists once `transaction.version` is finalized.
 pub const TRANSACTIONS: &str = "/transactions";
+/// The nodes of tiered storage. It has children only in a cluster that has used a tier.
+pub const TIER: &str = "/tier";
 /// The name under which the configs of all brokers stand.
 pub const ALL_BROKERS: &str = "<default>";
 

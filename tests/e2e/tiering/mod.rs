@@ -17,5 +17,6 @@ mod snapshots;
 #[cfg(feature = "cloud")]
 mod stores_with_peers;
 mod transfers;
+mod undeleted_groups;
 mod under_load;
 mod uploads;

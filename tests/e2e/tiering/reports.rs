@@ -3,9 +3,11 @@
 use std::fs;
 
 use loggos_harness::{Server, eventually, http_get, loggos};
+use loggos_protocol::tiering::enable_command;
 use serde_json::{Value, json};
 
 use super::fixture::{EVICTING, Tiered};
+use super::restore::take_exact_snapshot;
 use crate::support::doctor::{Doctor, Kind};
 use crate::support::scratch::Scratch;
 
@@ -42,6 +44,7 @@ fn sizes_and_previews_count_both_tiers() {
     assert!(tiered.cli("topic list --long").contains("404 kB"));
     let preview = tiered.cli("topic delete-records a --before 350");
     assert!(preview.contains("Deletes up to 350 records, written"), "{preview}");
+    assert!(preview.contains("They leave the tier with their last snapshot, in 24 hours"), "{preview}");
     let preview = tiered
         .cli("topic alter a --config retention.bytes=203000 --config local.retention.bytes=1 --dry-run");
     assert!(preview.contains("deletes up to 200 records"), "{preview}");
@@ -118,6 +121,33 @@ fn a_server_without_the_option_has_no_tier_and_then_no_backup() {
     fs::rename(server.data_dir().join("tier"), scratch.path("tier")).expect("moved");
     server.restart_with(&["--tier", &scratch.path("tier").to_string_lossy()]);
     no_backup.goes();
+}
+
+#[test]
+fn a_backup_names_the_topics_that_are_older_than_its_store() {
+    let (mut server, scratch) = (Server::start(&[]), Scratch::new());
+    for topic in ["orders", "scratch"] {
+        scratch.produce(&format!("{topic} -b {}", server.bootstrap()), "record\n");
+    }
+    let url = scratch.path("store").display().to_string();
+    server.stop();
+    server.restart_with(&["--tier", &url]);
+
+    let at = format!("-b {}", server.bootstrap());
+    let [orders, other] = ["orders", "scratch"].map(|topic| enable_command(&topic.into()));
+    scratch.run(&format!("tier snapshot {at}"), 1, &[&orders, &other]);
+    scratch.ok(&format!("topic alter scratch -c remote.storage.enable=false {at}"));
+    scratch.run(&format!("tier snapshot {at}"), 1, &[&orders]);
+
+    let drill = Tiered::start(1, Some(&url), &[]);
+    let restore = format!("restore {url} --read-only {}", drill.servers[0].as_server());
+    scratch.run(&format!("{restore} --dry-run --skip-topic orders"), 0, &["come back empty: scratch"]);
+    scratch.run(&restore, 1, &["lacks records", &orders]);
+
+    let untiered = Doctor::of(&server).finds(Kind::UntieredTopic);
+    untiered.run("topic alter orders");
+    untiered.goes();
+    take_exact_snapshot(&server);
 }
 
 #[test]

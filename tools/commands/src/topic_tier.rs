@@ -225,6 +225,16 @@ impl Fork {
                 earlier.time
             ));
         }
+
+        match report.groups {
+            Some(groups) if groups.gone > 0 => {
+                complain(&format!("left out the offsets of {}", count(groups.gone, "deleted group")));
+            }
+            None if self.moment == Moment::Deletion => complain(&format!(
+                "no group has offsets in {name}; set them with the command group reset-offsets before consumers start"
+            )),
+            _ => {}
+        }
     }
 
     /// Says how far the fork reaches.
@@ -245,6 +255,10 @@ impl Fork {
             rows.push([id.to_string(), one.start.to_string(), one.end.to_string(), left_out]);
         }
         table::print(out, &rows)?;
+
+        if let Some(groups) = report.groups.filter(|groups| groups.restored > 0) {
+            writeln!(out, "returned the offsets of {}", count(groups.restored, "group"))?;
+        }
 
         match report.snapshot {
             Some(snapshot) => {

@@ -70,6 +70,9 @@ pub struct HeadRecord {
     /// No offset expires until a retention period after this time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pause_end: Option<Timestamp>,
+    /// When the deletion of a topic last took all of the group's offsets, in a cluster that may undelete it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub offsets_purged: Option<Timestamp>,
     /// Whether a classic group's last assignments carry the assignor's user data besides the partitions.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_user_data: bool,
@@ -94,6 +97,7 @@ impl HeadRecord {
             empty_since: None,
             pause: PauseStage::Running,
             pause_end: None,
+            offsets_purged: None,
             has_user_data: false,
             creator: GroupCreator::default(),
         }

@@ -138,10 +138,11 @@ async fn id_of(registry: &Registry, name: &TopicName) -> Result<Option<TopicId>,
 
 /// Adds `id` to the registry's list of deleted topics.
 ///
-/// An entry lets brokers delete the topic's records, so the topic must already have a deletion marker. A new
-/// topic of the same name is safe, because it has another id. If an entry is missing, or newer entries have
-/// pushed it out, brokers merely keep the topic's logs unserved until an operator drops them.
-async fn record_deletion(registry: &Registry, id: TopicId) -> Result<(), RegistryError> {
+/// An entry lets brokers delete the topic's records, so the topic must already have a deletion marker, or be
+/// known never to exist. A new topic of the same name is safe, because it has another id. If an entry is
+/// missing, or newer entries have pushed it out, brokers merely keep the topic's logs unserved until an
+/// operator drops them.
+pub async fn record_deletion(registry: &Registry, id: TopicId) -> Result<(), RegistryError> {
     let session = registry.session();
     let shard = shard_of(id);
     for _ in 0..ATTEMPTS {

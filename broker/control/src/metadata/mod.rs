@@ -36,8 +36,8 @@ use tokio::sync::watch;
 
 pub use broker_states::BrokerStates;
 use changes::{ViewChanges, ViewPart};
-pub use deleted_topics::DeletedTopics;
 pub(crate) use deleted_topics::complete_deletion;
+pub use deleted_topics::{DeletedTopics, record_deletion};
 pub use links::{BrokerLink, BrokerLinks, LinkFailure, LinkReport, LinkVerdict};
 pub use offline::OfflineReplicas;
 pub use partition::PartitionView;

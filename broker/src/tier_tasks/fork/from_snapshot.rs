@@ -24,6 +24,7 @@ use loggos_tier::tails::{Conversion, Converter};
 use loggos_tier::{deleters, heads, unsaved};
 use tokio::time::timeout_at;
 
+use super::positions::retain_positions;
 use super::{ForkError, ForkOrigin, ForkSource, ForkedHead, Forker};
 use crate::config::TopicConfig;
 use crate::controller::AdminError;
@@ -57,7 +58,9 @@ pub(super) struct TopicInSnapshot {
     pub predecessor: Option<Summary>,
     /// Each partition's snapshot, with the source's end offset at that time, if known.
     partitions: Vec<(PartitionSnapshot, Option<Offset>)>,
-    decisions: Arc<Decisions>,
+    pub decisions: Arc<Decisions>,
+    /// The snapshot's nodes with the groups' offsets and share partitions in this topic.
+    pub positions: Nodes,
     is_partial: bool,
     /// Whether the new topic is created to undo a deletion. If so, the fork fails rather than leave out
     /// deleted records that the client may not read.
@@ -172,7 +175,7 @@ impl Forker<'_> {
                 }
 
                 let secret = credentials.as_ref().map(|credentials| credentials.secret());
-                let nodes = snapshot::load_nodes(&store, summary.number, secret)?;
+                let mut nodes = snapshot::load_nodes(&store, summary.number, secret)?;
                 let node = |path: String| nodes.get(&path).map_or(&[][..], Vec::as_slice);
 
                 // Fall back to an older snapshot if one of the topic's registry nodes in this snapshot can't
@@ -208,6 +211,7 @@ impl Forker<'_> {
                 };
 
                 let may_undelete = may_undelete(&access, &wanted, &nodes);
+                retain_positions(&mut nodes, &wanted, topic.id);
                 return Ok(Some(ForkSource {
                     name: wanted,
                     id: topic.id,
@@ -228,6 +232,7 @@ impl Forker<'_> {
                         is_undo: !matches!(choice, SnapshotSelector::UpTo(_)),
                         may_undelete,
                         decisions: Arc::new(decisions),
+                        positions: nodes,
                     }),
                 }));
             }

@@ -6,6 +6,8 @@
 //! each head is copied only while the original is unchanged, or its snapshot is kept.
 
 mod from_snapshot;
+mod groups;
+mod positions;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -17,7 +19,8 @@ use loggos_protocol::ids::{BrokerId, LeaderEpoch, Offset, PartitionId, Timestamp
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::registry::record::Record;
 use loggos_protocol::tiering::{
-    AT_DELETION, FORK_AT, FORK_EXACT, FORK_OF, ForkReport, ForkedPartition, PartitionTier, TierQuery,
+    AT_DELETION, FORK_AT, FORK_EXACT, FORK_OF, ForkReport, ForkedPartition, PartitionTier, RestoredGroups,
+    TierQuery,
 };
 use loggos_registry::{NewTopic, Op, Registry, RegistryError};
 use loggos_tier::{Head, Stamp, heads, walk};
@@ -107,6 +110,8 @@ enum ForkError {
     NotOwner,
     #[error("The source or the snapshots changed meanwhile; try again.")]
     Overtaken,
+    #[error("The groups of '{0}' kept changing, or another undelete of it has begun; try again.")]
+    GroupChanged(TopicName),
     #[error(
         "The store has lost {0} range(s) of the source, first {1}. Set loggos.fork.partial=true to fork the rest."
     )]
@@ -135,6 +140,7 @@ impl From<ForkError> for AdminError {
             | ForkError::Store(_)
             | ForkError::Timeout
             | ForkError::NotOwner
+            | ForkError::GroupChanged(_)
             | ForkError::Overtaken => ErrorCode::KAFKA_STORAGE_ERROR,
             ForkError::Deleted(_) | ForkError::DeletedTopic(_) => ErrorCode::TOPIC_AUTHORIZATION_FAILED,
             _ => ErrorCode::INVALID_CONFIG,
@@ -334,33 +340,55 @@ impl Forker<'_> {
             }
         };
 
-        let session = self.registry().session();
-        let parent = heads::topic_path(topic.id);
         let created = match copied {
-            Ok(shares) => {
-                // The fork begins in a leader epoch above all of the source's, so that the epochs in the
-                // fork's log never decrease.
-                let last =
-                    shares.iter().map(|share| share.head.last_epoch).fold(source.leader_epoch, Ord::max);
-                // Create the topic only if the registry still has its pointers to the remote objects (heads).
-                // Garbage collection removes the heads of a fork that takes so long that it looks abandoned.
-                let checks = [Op::Check { path: parent, version: -1 }];
-                match self.admin.create_topic_in(checked, last.next(), &checks).await {
-                    // After most errors the topic may have been created anyway, so keep its pointers to the
-                    // remote objects. Only a name conflict proves that no attempt has created the topic.
-                    Err(error) if error.code != ErrorCode::TOPIC_ALREADY_EXISTS => return Err(error),
-                    created => created.map(|()| report(source, &shares)),
-                }
-            }
+            Ok(shares) => match self.create_with_groups(checked, source, &shares).await {
+                // After most errors the topic may have been created anyway, so keep its pointers to the
+                // remote objects. Only a name conflict proves that no attempt has created the topic.
+                Err(error) if error.code != ErrorCode::TOPIC_ALREADY_EXISTS => return Err(error),
+                created => created.map(|groups| report(source, &shares, groups)),
+            },
             Err(error) => Err(error),
         };
 
         // After the remaining errors the new topic is known not to exist, so remove its pointers to the
         // remote objects, which nothing uses.
         if created.is_err() {
-            let _ = walk::remove_heads(session, topic.id).await;
+            let _ = walk::remove_heads(self.registry().session(), topic.id).await;
         }
         created
+    }
+
+    /// Creates the topic whose heads are written. If it takes the name of its deleted source, the source's
+    /// groups first get their positions back.
+    async fn create_with_groups(
+        &self,
+        checked: &CheckedTopic,
+        source: &ForkSource,
+        shares: &[ForkedHead],
+    ) -> Result<Option<RestoredGroups>, AdminError> {
+        let topic = &checked.topic;
+        // The fork begins in a leader epoch above all of the source's, so that the epochs in the fork's log
+        // never decrease.
+        let epoch =
+            shares.iter().map(|share| share.head.last_epoch).fold(source.leader_epoch, Ord::max).next();
+        // Create the topic only if the registry still has its pointers to the remote objects (heads). Garbage
+        // collection removes the heads of a fork that takes so long that it looks abandoned.
+        let has_heads = Op::Check { path: heads::topic_path(topic.id), version: -1 };
+
+        let Some(restoration) = self.begin_restoration(topic, source, shares).await? else {
+            self.admin.create_topic_in(checked, epoch, &[has_heads]).await?;
+            return Ok(None);
+        };
+
+        let checks = [has_heads, restoration.guard()];
+        let outcome = match self.restore_groups(&topic.name, &restoration).await {
+            Ok(groups) => self.admin.create_topic_in(checked, epoch, &checks).await.map(|()| Some(groups)),
+            Err(error) => {
+                self.discard_positions(topic).await;
+                Err(error)
+            }
+        };
+        self.end_restoration(topic, restoration, outcome).await
     }
 
     /// Makes the source's leaders upload all their current records, and waits for the uploads.
@@ -504,8 +532,9 @@ impl Forker<'_> {
     }
 }
 
-fn report(source: &ForkSource, shares: &[ForkedHead]) -> ForkReport {
+fn report(source: &ForkSource, shares: &[ForkedHead], groups: Option<RestoredGroups>) -> ForkReport {
     let mut report = ForkReport::default();
+    report.groups = groups;
     report.snapshot = source.snapshot.as_ref().map(|kept| snapshot_facts(&kept.summary));
     report.predecessor =
         source.snapshot.as_ref().and_then(|kept| kept.predecessor.as_ref()).map(snapshot_facts);

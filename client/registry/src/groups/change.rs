@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::try_join_all;
 use loggos_boxed::boxed;
-use loggos_protocol::ids::MemberId;
+use loggos_protocol::ids::{GroupId, MemberId};
 use loggos_protocol::registry::path;
 
 use super::topology::TopologyNode;
 use super::{ABSENT, CLAIMS, GroupNodes, GroupStore, Place, READS};
-use crate::{Op, RegistryError};
+use crate::{Op, RegistryError, Znode};
 
 /// Operations per `multi`, because the ensemble limits the size of a request.
 const OPS_MAX: usize = 500;
@@ -132,6 +132,28 @@ impl GroupStore {
             let check = Op::Check { path: path::group(&nodes.group), version };
             let fenced: Vec<Op> = std::iter::once(check).chain(chunk.iter().cloned()).collect();
             self.session().multi(&fenced).await?;
+        }
+        Ok(())
+    }
+
+    /// Applies operations to a group without claiming it, each only while `guard` holds and the group's own
+    /// `node` is as it was read. Each request raises that node's version, so the group's coordinator can
+    /// write nothing more, and answers no OffsetFetch, until it has loaded the group again.
+    ///
+    /// # Errors
+    /// `Refused`, with part 0 if `guard` has failed.
+    #[boxed]
+    pub async fn write_unclaimed(
+        &self,
+        group: &GroupId,
+        node: &Znode,
+        guard: &Op,
+        ops: &[Op],
+    ) -> Result<(), RegistryError> {
+        for (version, chunk) in (node.version..).zip(chunks(ops)) {
+            let raise = Op::Set { path: path::group(group), data: node.data.clone(), version: Some(version) };
+            let request = [&[guard.clone(), raise][..], chunk].concat();
+            self.session().multi(&request).await?;
         }
         Ok(())
     }

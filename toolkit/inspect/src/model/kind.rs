@@ -118,6 +118,7 @@ kinds! {
     TopicDefaults = "topic_defaults",
     Uncompressed = "uncompressed",
     Unflushed = "unflushed",
+    UntieredTopic = "untiered_topic",
     Versions = "versions",
 
     // What `doctor` could not see.

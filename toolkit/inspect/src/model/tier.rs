@@ -7,7 +7,7 @@ use loggos_protocol::printable::shell_word;
 use loggos_protocol::sentences::{
     GARBAGE_IS_LEFT, OBJECTS_ARE_MISSING, STORE_IS_FULL, VANISHED_TOPIC_IS_KEPT,
 };
-use loggos_protocol::tiering::{PartitionTier, SnapshotFacts, StoreFacts};
+use loggos_protocol::tiering::{PartitionTier, SnapshotFacts, StoreFacts, enable_command};
 use serde::Serialize;
 
 use super::finding::{Finding, Severity};
@@ -83,6 +83,29 @@ impl Tiering {
             .chain(self.listing_findings())
             .chain(self.obstacle_findings())
             .collect()
+    }
+
+    /// A finding for each topic whose records the backup lacks, although it hasn't opted out.
+    pub fn untiered_findings(&self) -> Vec<Finding> {
+        // Brokers of 0.9.0 report no such topics, so the longest report counts.
+        let reported = |store: &&StoreFacts| store.untiered_topics.len() + store.hidden_untiered_topics;
+        let Some(store) = self.brokers.values().max_by_key(reported) else { return Vec::new() };
+
+        let mut findings = Vec::new();
+        for topic in &store.untiered_topics {
+            let message = format!("Topic {topic} is not tiered, so the backup lacks its records.");
+            let remedy =
+                format!("`{}` tiers it, and remote.storage.enable=false opts out.", enable_command(topic));
+            findings.push(Finding::new(Severity::Warning, Kind::UntieredTopic, message, &remedy));
+        }
+
+        if store.hidden_untiered_topics > 0 {
+            let topics = count(store.hidden_untiered_topics, "untiered topic");
+            let message = format!("The backup lacks the records of {topics} that you may not describe.");
+            let remedy = "An administrator's `loggos doctor` has the names.";
+            findings.push(Finding::new(Severity::Warning, Kind::UntieredTopic, message, remedy));
+        }
+        findings
     }
 
     /// Whether some broker can't move its records to the store.

@@ -10,13 +10,11 @@
 //! | `mod` | the sequence |
 //! | `target` | the new cluster, and whether it can take a restore |
 //! | `plan` | what a snapshot becomes there (pure) |
-//! | `shares` | what the states of share groups become there (pure) |
 //! | `heads` | checks the objects, and turns tails into parts |
 //! | `writer` | writes the plan to the registry |
 
 mod heads;
 mod plan;
-mod shares;
 
 pub mod error;
 pub mod target;
@@ -33,6 +31,7 @@ use loggos_protocol::acl::{ResourcePattern, ResourceType};
 use loggos_protocol::ids::{Timestamp, TopicName};
 use loggos_protocol::registry::access;
 use loggos_protocol::registry::record::Record;
+use loggos_protocol::tiering::enable_command;
 use loggos_registry::{RegistryError, clock};
 use loggos_runtime::exit::Failure;
 use loggos_runtime::typed_time::TypedTime;
@@ -313,7 +312,7 @@ impl Restore {
         say(&format!("Snapshot {} of {}", chosen.number, date(chosen.time)));
         say(&plan.summary());
         let (offsets, lowered) = plan.offsets(&heads.ends);
-        let excess = target.offsets_warning(plan.offset_count()).await;
+        let excess = target.offsets_warning(plan.offset_usage()).await;
         for note in plan.notes.iter().chain(&lowered).chain(&excess) {
             say(note);
         }
@@ -326,6 +325,9 @@ impl Restore {
             say(&format!("Cluster {owner} wrote its last snapshot {age} ago, and would lose the store"));
         }
 
+        missing.extend(plan.untiered.iter().map(|topic| {
+            format!("{topic}, all records: it wasn't tiered; `{}` tiers it", enable_command(topic))
+        }));
         missing.extend(heads.missing.iter().map(ToString::to_string));
         let mut seen = BTreeSet::new();
         missing.retain(|one| seen.insert(one.clone()));

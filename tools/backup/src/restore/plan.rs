@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use loggos_config::offset_usage::{OffsetTally, OffsetUsage};
 use loggos_config::{BrokerConfig, Configs, TopicConfig, keys};
 use loggos_control::group::offsets_topic;
 use loggos_control::group::record::HeadRecord;
@@ -21,13 +22,14 @@ use loggos_protocol::registry::policy_path::{self, is_within};
 use loggos_protocol::registry::record::{ConfigRecord, ProducerIdBlock, Record, TopicRecord};
 use loggos_protocol::registry::transaction::{Outcome, Producer, TransactionRecord, TransactionState};
 use loggos_registry::NewTopic;
+use loggos_share::{NewerState, RestoredShares};
+use loggos_tier::coverage::is_left_out;
 use loggos_tier::decisions::Decisions;
 use loggos_tier::retention::keep_retention;
 use loggos_tier::snapshot::{Nodes, Snapshot, TopicSnapshot};
 use loggos_trust::{ClusterSecret, RegistryUser};
 
 use super::error::{RestoreError, some_of};
-use super::shares::Shares;
 
 /// More elections than a partition had after its snapshot. Clients ignore metadata with a lower epoch.
 const EPOCHS_PER_GENERATION: i64 = 100_000;
@@ -63,13 +65,15 @@ pub struct Plan {
     generation: u32,
     /// The topics to create, by their old names.
     pub topics: BTreeMap<TopicName, Topic>,
+    /// The topics that come back empty, although they hadn't opted out of the backup.
+    pub untiered: Vec<TopicName>,
     pub decisions: Arc<Decisions>,
     /// ACLs, users, quotas and the configs of groups and of all brokers.
     pub settings: Nodes,
     /// The groups' own nodes, without members.
     pub groups: Nodes,
     offsets: BTreeMap<String, (TopicPartition, OffsetRecord)>,
-    shares: Shares,
+    shares: RestoredShares,
     /// The topologies of streams groups.
     topologies: Nodes,
     pub first_producer_id: i64,
@@ -96,11 +100,12 @@ impl Plan {
         let mut plan = Self {
             generation: snapshot.header.generation,
             topics: BTreeMap::new(),
+            untiered: Vec::new(),
             decisions: Arc::new(decisions),
             settings: Nodes::new(),
             groups: Nodes::new(),
             offsets: BTreeMap::new(),
-            shares: Shares::default(),
+            shares: RestoredShares::default(),
             topologies: Nodes::new(),
             first_producer_id: block.map_or(0, |(_, last)| last.saturating_add(PRODUCER_ID_GAP)),
             notes: Vec::new(),
@@ -111,8 +116,9 @@ impl Plan {
         plan.add_groups(nodes);
 
         let kept = plan.topics.iter().filter(|(name, topic)| **name == topic.new.name);
+        let kept: BTreeMap<_, _> = kept.map(|(name, topic)| (topic.new.id, name)).collect();
         let (shares, unreadable) =
-            Shares::new(nodes, &kept.map(|(name, topic)| (topic.new.id, name)).collect())?;
+            RestoredShares::new(nodes, &kept).map_err(|NewerState(path)| RestoreError::NewerNode(path))?;
         plan.shares = shares;
         plan.note(
             "These share partitions have no readable state, and start at their first record",
@@ -197,6 +203,9 @@ impl Plan {
             }
             if !old.is_tiered {
                 empty.push(name.clone());
+            }
+            if is_left_out(&old_name, &configs) {
+                self.untiered.push(name.clone());
             }
 
             let record = decode::<TopicRecord>(nodes, &path::topic(&old_name))?;
@@ -305,8 +314,14 @@ impl Plan {
         LeaderEpoch::new((i64::from(topic.last_epoch.raw()) + gap).min(i64::from(i32::MAX / 2)) as i32)
     }
 
-    pub fn offset_count(&self) -> usize {
-        self.offsets.len()
+    pub fn offset_usage(&self) -> OffsetUsage {
+        let mut tally = OffsetTally::default();
+        for (path, (partition, record)) in &self.offsets {
+            if let Some(group) = path.split('/').nth(2).and_then(path::group_of) {
+                tally.add(&group, &partition.topic, record);
+            }
+        }
+        tally.usage()
     }
 
     /// The groups' topologies, share states and offsets, and a note on those lowered to a partition's end.

@@ -93,10 +93,19 @@ async fn snapshot(cluster: &Cluster) -> Result<(), Failure> {
     }
 
     let collect = async |inspector: &Inspector| Ok(inspector.tiering(&TierQuery::default()).await);
-    let brokers = Inspector::collect(cluster, collect).await?.brokers.into_values();
-    let lost = Vec::from_iter(brokers.flat_map(|store| store.lost_objects));
+    let tiering = Inspector::collect(cluster, collect).await?;
+    let untiered = tiering.untiered_findings().into_iter();
+    let untiered = Vec::from_iter(untiered.map(|finding| format!("{} {}", finding.message, finding.remedy)));
+    let lost = Vec::from_iter(tiering.brokers.into_values().flat_map(|store| store.lost_objects));
     if !lost.is_empty() {
-        return Err(Failure::Listed(format!("{} lacks records that the store has lost", named(last)), lost));
+        let summary = format!("{} lacks records that the store has lost", named(last));
+        return Err(Failure::Listed(summary, [lost, untiered].concat()));
+    }
+    if !untiered.is_empty() {
+        return Err(Failure::Listed(
+            format!("{} lacks the topics that are not tiered", named(last)),
+            untiered,
+        ));
     }
 
     let mut out = terminal::stdout();

@@ -46,6 +46,8 @@ pub struct Survey {
     missing: Vec<(BrokerId, MissingOffsets)>,
     tier: Option<StoreFacts>,
     #[serde(skip)]
+    untiered_findings: Vec<Finding>,
+    #[serde(skip)]
     pub has_stuck_uploads: bool,
     /// The offsets of each broker's groups, and its limit.
     group_offsets: BTreeMap<BrokerId, (usize, usize)>,
@@ -107,6 +109,7 @@ impl Survey {
                 voters,
                 missing,
                 tier: tiering.store().cloned(),
+                untiered_findings: tiering.untiered_findings(),
                 has_stuck_uploads: tiering.has_stuck_uploads(),
                 group_offsets: inspector.group_offsets(),
                 quarantined,
@@ -142,6 +145,9 @@ impl Survey {
         checks.extend(self.config_checks.iter().cloned());
         checks.extend(self.compression_advice.clone());
         checks.extend(self.tier.as_ref().map(tier_check));
+        for finding in &self.untiered_findings {
+            checks.push(Check::warning(finding.kind, finding.message.clone(), &finding.remedy));
+        }
         checks
     }
 

@@ -49,6 +49,7 @@ impl GroupCoordinator {
         let is_empty = group.machine.is_empty();
         change.head.empty_since = is_empty.then(|| group.head.empty_since.unwrap_or_else(clock::now));
         change.head.pause_end = group.head.pause_end;
+        change.head.offsets_purged = group.head.offsets_purged;
         change.head.creator = group.head.creator.clone();
         // A rebalancing group has no assignments yet. The partitions' owners are written later, with the
         // assignments.
@@ -81,6 +82,9 @@ impl GroupCoordinator {
 
         if change.head.generation != group.head.generation {
             group.activity.rebalanced(clock::now());
+        }
+        if is_empty || change.head.pause != PauseStage::Running {
+            group.activity.stop_consuming();
         }
         if !is_empty {
             group.outsiders = StandaloneConsumers::default();

@@ -1,28 +1,35 @@
-//! What the states of share groups become in the new cluster. Pure.
+//! What the states of share groups in a backup snapshot become in a restored or undeleted topic.
 
 use std::collections::BTreeMap;
 
 use loggos_protocol::ids::{LeaderEpoch, Offset, PartitionId, TopicId, TopicName, TopicPartition};
 use loggos_protocol::registry::path;
-use loggos_share::{Stored, StoredError};
-use loggos_tier::snapshot::Nodes;
 
-use super::error::RestoreError;
+use crate::{Stored, StoredError};
 
+/// The values of registry nodes, by their paths.
+type Nodes = BTreeMap<String, Vec<u8>>;
+
+/// The path of a share state that this version can't read.
+#[derive(Debug, thiserror::Error)]
+#[error("the snapshot's node {0} was written by a newer version")]
+pub struct NewerState(pub String);
+
+/// The share partitions that a snapshot has in some topics.
 #[derive(Default)]
-pub struct Shares {
+pub struct RestoredShares {
     /// The topics' nodes, and the partitions whose start is not resolved yet.
     unchanged: Nodes,
     /// By path: the group, the partition and its state.
     states: BTreeMap<String, (String, TopicPartition, Stored)>,
 }
 
-impl Shares {
+impl RestoredShares {
     /// The share partitions of `topics`, and the names of those whose state is corrupt.
     pub fn new(
         nodes: &Nodes,
         topics: &BTreeMap<TopicId, &TopicName>,
-    ) -> Result<(Self, Vec<String>), RestoreError> {
+    ) -> Result<(Self, Vec<String>), NewerState> {
         let mut shares = Self::default();
         let mut unreadable = Vec::new();
         for (path, data) in nodes {
@@ -41,7 +48,7 @@ impl Shares {
 
             let base = nodes.get(&path::share_base(path)).map(Vec::as_slice);
             let stored = match Stored::decode(data, base) {
-                Err(StoredError::Format(_)) => return Err(RestoreError::NewerNode(path.clone())),
+                Err(StoredError::Format(_)) => return Err(NewerState(path.clone())),
                 // A base that was written between the two reads is a complete state of its own.
                 Err(_) => Stored::decode(base.unwrap_or_default(), None),
                 stored => stored,
@@ -62,10 +69,10 @@ impl Shares {
         let mut lowered = Vec::new();
         for (path, (group, partition, stored)) in &self.states {
             let end = ends.get(partition).copied().unwrap_or_default();
-            // The old cluster's epochs must neither fence a new leader nor look like a truncation.
+            // The former leaders' epochs must neither fence a new leader nor look like a truncation.
             let leader_epoch = LeaderEpoch::NONE;
             let end_epoch = LeaderEpoch::NONE;
-            // A pending batch of dead letters has a producer id and sequence of the old cluster, so it is not
+            // A pending batch of dead letters has a producer id and sequence of a former leader, so it is not
             // repeated as it is.
             let mut stored = Stored { leader_epoch, end_epoch, pending: None, ..stored.clone() };
             if stored.end > end {
@@ -81,9 +88,9 @@ impl Shares {
 #[cfg(test)]
 mod tests {
     use loggos_protocol::ids::GroupId;
-    use loggos_share::{AT_ONCE, Next, OpenRun};
 
     use super::*;
+    use crate::{AT_ONCE, Next, OpenRun};
 
     #[test]
     fn a_state_ends_with_its_log_and_an_unreadable_one_loses_no_record() {
@@ -107,9 +114,9 @@ mod tests {
             (node(&deleted, 0), old.encode()),
         ]);
         let topics = BTreeMap::from([(id, &name)]);
-        let newer = Shares::new(&Nodes::from([(node(&topic, 0), vec![2])]), &topics);
-        assert!(matches!(newer, Err(RestoreError::NewerNode(_))));
-        let (shares, unreadable) = Shares::new(&nodes, &topics).expect("known formats");
+        let newer = RestoredShares::new(&Nodes::from([(node(&topic, 0), vec![2])]), &topics);
+        assert!(matches!(newer, Err(NewerState(_))));
+        let (shares, unreadable) = RestoredShares::new(&nodes, &topics).expect("known formats");
         assert_eq!(unreadable, ["g in t-2"]);
         let (restored, lowered) =
             shares.nodes(&[(TopicPartition::new("t", PartitionId::new(0)), Offset::new(5))].into());
