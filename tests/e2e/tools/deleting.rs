@@ -142,3 +142,28 @@ fn a_help_has_the_connection_last() {
     let servers = loggos_ok(&["serve", "--help"]);
     assert!(!servers.contains("Connection options:"), "{servers}");
 }
+
+#[test]
+fn deletions_say_what_they_leave() {
+    let server = Server::start(&STEADY);
+    let (at, scratch) = (&server.bootstrap(), Scratch::new());
+    scratch.write("empty", "\n");
+
+    for (topic, policy) in [("views", "delete"), ("table", "compact,delete")] {
+        let lag = "-c max.compaction.lag.ms=1h";
+        let empty = scratch.path("empty");
+        for line in [
+            format!("topic create {topic} -c cleanup.policy={policy} {lag}"),
+            format!("topic alter {topic} {lag} --dry-run"),
+            format!("topic alter {topic} {lag}"),
+            format!("produce {topic} --key k --tombstone {}", empty.display()),
+        ] {
+            let (printed, said) = run(at, &line, 0);
+            assert_eq!((printed + &said).contains("is not compacted"), policy == "delete", "{line}: {said}");
+        }
+    }
+
+    let (_, said) = run(at, "topic delete-records views --before end --execute", 0);
+    assert_has(&said, &["disks after about"]);
+    assert!(!said.contains("tier"), "{said}");
+}

@@ -15,6 +15,7 @@
 //! | `probes` | the records, transactions and pauses at which groups stand |
 //! | `previews` | what a change would delete, skip or replay |
 //! | `deletions` | what goes with a topic or a group, and why its deletion would be refused |
+//! | `erasure` | when deleted bytes are gone, and which deletions erase nothing |
 //! | `idle_groups` | the consumer groups that nobody uses |
 //! | `losses` | the guard against changes of configs that delete stored records sooner |
 //! | `model` | the models, and the rules that find problems in them (pure) |
@@ -36,6 +37,7 @@ mod blind_spots;
 mod brokers;
 mod dead_letters;
 mod deletions;
+mod erasure;
 mod forecasts;
 mod forgetting;
 mod groups;
@@ -64,6 +66,7 @@ pub use addresses::address_facts;
 pub use balancer::Balancer;
 pub use blind_spots::{HiddenReplicas, warn_of_hidden_topics};
 pub use deletions::{TopicDeletion, TopicRemovalError, remove_topic, select_removable_topic};
+pub use erasure::{remark_on_compaction_lag, remark_on_tombstones};
 pub use forgetting::decides_forgetting;
 pub use groups::Scope;
 pub use idle_groups::{IdleGroup, PrefixMatches};

@@ -6,7 +6,7 @@ use loggos_client::ClientError;
 use loggos_client::admin::{Admin, ConfigChange};
 use loggos_config::keys::stored_only_key;
 use loggos_inspect::model::config::Config;
-use loggos_inspect::wire_text;
+use loggos_inspect::{remark_on_compaction_lag, wire_text};
 use loggos_protocol::ids::{BrokerId, GroupId, TopicName};
 use loggos_protocol::kafka::messages::describe_configs_request::DescribeConfigsResource;
 use loggos_protocol::kafka::messages::incremental_alter_configs_request::{
@@ -150,6 +150,14 @@ pub fn stored_only_remark(name: &str) -> Option<String> {
 /// Names those of `configs` that have no effect, on standard error.
 pub fn warn_of_stored_only(configs: &[(String, String)]) {
     for remark in configs.iter().filter_map(|(name, _)| stored_only_remark(name)) {
+        complain(&remark);
+    }
+}
+
+/// Says on standard error if a new topic's `configs` set a deadline for a compaction that never runs.
+pub async fn warn_of_compaction_lag(admin: &Admin, topic: &TopicName, configs: &[(String, String)]) {
+    let changes = Vec::from_iter(configs.iter().map(|(key, value)| (key.as_str(), Some(value.as_str()))));
+    if let Some(remark) = remark_on_compaction_lag(admin, topic, &changes).await {
         complain(&remark);
     }
 }

@@ -12,7 +12,7 @@ use loggos_client::admin::{Admin, ConfigChange, ConfigOwner, NewTopic};
 use loggos_client::metadata::TopicMetadata;
 use loggos_inspect::model::topic::{Topic, TopicSummary};
 use loggos_inspect::model::{humanize, undo};
-use loggos_inspect::{Inspector, decides_deletion};
+use loggos_inspect::{Inspector, decides_deletion, remark_on_compaction_lag};
 use loggos_protocol::acl::Operation;
 use loggos_protocol::ids::{BrokerId, Offset, TopicName};
 use loggos_protocol::kafka::ErrorCode;
@@ -22,7 +22,7 @@ use loggos_runtime::typed_time::TypedTime;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-use crate::configs::{key_and_value, warn_of_stored_only, with_units};
+use crate::configs::{key_and_value, warn_of_compaction_lag, warn_of_stored_only, with_units};
 use crate::json::{self, Shown};
 use crate::topic_tier::Moment;
 use crate::{
@@ -261,11 +261,12 @@ async fn create(options: Create) -> Result<(), Failure> {
 
     let admin = options.named.bootstrap.admin().await?;
     let name = options.named.topic;
+    let configs = with_units(options.config)?;
     let topic = NewTopic {
         name: name.clone(),
         partitions: options.partitions,
         replication_factor: options.replication_factor,
-        configs: with_units(options.config)?.into_iter().collect(),
+        configs: configs.iter().cloned().collect(),
     };
 
     match admin.create_topic(&topic).await {
@@ -279,6 +280,7 @@ async fn create(options: Create) -> Result<(), Failure> {
         }
         Ok(()) => {
             await_metadata(&admin, &name, is_led).await;
+            warn_of_compaction_lag(&admin, &name, &configs).await;
             let message = match admin.describe_topic(&name).await {
                 Ok(created) => format!("created topic {name}: {}", describe_size(&created)),
                 Err(_) => format!("created topic {name}"),
@@ -321,6 +323,7 @@ async fn create_fork(bootstrap: &Bootstrap, fork: topic_tier::Fork) -> Result<()
 
     fork.print(&mut terminal::stdout(), &report)?;
     fork.warn(&report);
+    warn_of_compaction_lag(&admin, &fork.name, &fork.configs).await;
     fork.check_complete(&admin, &report).await
 }
 
@@ -508,8 +511,9 @@ async fn alter(options: Alter) -> Result<(), Failure> {
     let owner = ConfigOwner::Topic(name.clone());
 
     // Other changes may be repairs, which must not wait for brokers that are down.
-    let settings = changes.iter().map(key_and_value);
-    let previewed = Vec::from_iter(settings.filter(|(key, _)| options.dry_run || decides_deletion(key)));
+    let settings = Vec::from_iter(changes.iter().map(key_and_value));
+    let mut previewed = settings.clone();
+    previewed.retain(|(key, _)| options.dry_run || decides_deletion(key));
     let mut deletes = false;
     let describe = async |inspector: &Inspector| {
         let preview = inspector.preview_configs(&owner, &previewed).await;
@@ -527,6 +531,7 @@ async fn alter(options: Alter) -> Result<(), Failure> {
             return Err(Failure::Failed(format!("topic {name} has {size}, and can only grow")));
         }
 
+        effects.extend(remark_on_compaction_lag(&admin, &name, &settings).await);
         let steps = changes.iter().map(|change| match change {
             ConfigChange::Set(key, value) => format!("Sets {key}={value}."),
             ConfigChange::Delete(key) => format!("Resets {key} to its default."),
@@ -545,6 +550,7 @@ async fn alter(options: Alter) -> Result<(), Failure> {
         if deletes && let Some(undo) = undo {
             effects.push(undo::of_retention(&name, undo, began));
         }
+        effects.extend(remark_on_compaction_lag(&admin, &name, &settings).await);
         preview::report(&effects, None)?;
     }
 

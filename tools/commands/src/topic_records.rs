@@ -83,6 +83,9 @@ pub async fn run(options: Options) -> Result<(), Failure> {
         }
     }
     let mut effects = vec![inspector.preview_deletion(&ranges).await];
+    if !ranges.is_empty() {
+        effects.push(inspector.preview_erasure(&options.topic).await);
+    }
 
     // Every partition was looked up and checked before the first deletion. Each request names a fixed
     // offset, at most the end that was read above, so records that have arrived since then stay.

@@ -6,7 +6,7 @@ use loggos_client::OffsetSpec;
 use loggos_client::admin::{ConfigChange, ConfigOwner, NewTopic};
 use loggos_inspect::model::humanize::{self, count, some_of};
 use loggos_inspect::model::{impact, undo};
-use loggos_inspect::{Inspector, OffsetRange, Scope, TopicDeletion};
+use loggos_inspect::{Inspector, OffsetRange, Scope, TopicDeletion, remark_on_compaction_lag};
 use loggos_protocol::ids::{Offset, TopicName, TopicPartition};
 use loggos_runtime::options::pair;
 use loggos_runtime::{config_units, instant};
@@ -93,7 +93,11 @@ pub async fn set_config(request: &Request, owner: ConfigOwner) -> Result<Plan> {
         .ok_or_else(|| Error::not_found(format_args!("there is no config {name} that you may see")))?;
     require(!current.sensitive, "the console doesn't set secrets, because it logs each change")?;
 
-    let preview = inspector.preview_configs(&owner, &[(name, value.as_deref())]).await;
+    let settings = [(name, value.as_deref())];
+    let mut preview = inspector.preview_configs(&owner, &settings).await;
+    if let ConfigOwner::Topic(topic) = &owner {
+        preview.sentences.extend(remark_on_compaction_lag(&admin, topic, &settings).await);
+    }
     let (after, change) = match value {
         Some(value) => (format!("\"{value}\""), ConfigChange::Set(name.to_owned(), value)),
         None => ("its default".to_owned(), ConfigChange::Delete(name.to_owned())),
@@ -187,6 +191,9 @@ pub async fn delete_records(request: &Request, name: TopicName) -> Result<Plan> 
     if let Ok(OffsetSpec::At(time)) = instant::position(request.text("before"), inspector.now) {
         let future = if time > inspector.now { ", which is in the future" } else { "" };
         warning += &format!(" The time is read as {}{future}.", humanize::time(time, "%F %T UTC"));
+    }
+    if !ranges.is_empty() {
+        warning += &format!(" {}", inspector.preview_erasure(&name).await);
     }
     let refusal = if ranges.is_empty() { None } else { inspector.record_deletion_refusal(&name).await };
 

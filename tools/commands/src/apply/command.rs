@@ -247,6 +247,7 @@ impl Run {
         }
         self.pending.clear();
         execute::notes_on_revocations(admin, &changes).await.iter().for_each(|note| self.warn(note));
+        execute::notes_on_compaction_lags(admin, &changes).await.iter().for_each(|note| self.warn(note));
         Ok(())
     }
 

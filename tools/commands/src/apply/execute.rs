@@ -5,7 +5,7 @@ use std::time::Duration;
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
 use loggos_client::admin::{Admin, ConfigChange, NewTopic};
 use loggos_client::{ClientError, ErrorCode};
-use loggos_inspect::{notes_on_dead_letters, wire_text};
+use loggos_inspect::{notes_on_dead_letters, remark_on_compaction_lag, wire_text};
 use loggos_protocol::acl::{self, Operation, Permission};
 use loggos_protocol::ids::TopicName;
 use loggos_protocol::kafka::KafkaRequest;
@@ -65,6 +65,25 @@ pub async fn notes_on_revocations(admin: &Admin, made: &[Change]) -> Vec<String>
         revoking.extend(acls.iter().filter(|acl| acl.entry.permission == permission).cloned());
     }
     notes_on_dead_letters(admin, &revoking).await
+}
+
+/// Names the topics in which these `made` changes have set a deadline for a compaction that never runs.
+pub async fn notes_on_compaction_lags(admin: &Admin, made: &[Change]) -> Vec<String> {
+    let mut notes = Vec::new();
+    for change in made {
+        let (name, settings) = match change {
+            Change::CreateTopic(NewTopic { name, configs, .. }) => (
+                name,
+                Vec::from_iter(configs.iter().map(|(key, value)| (key.as_str(), Some(value.as_str())))),
+            ),
+            Change::AlterTopic { name, edits } => {
+                (name, Vec::from_iter(edits.iter().map(|edit| (edit.key.as_str(), edit.after.as_deref()))))
+            }
+            _ => continue,
+        };
+        notes.extend(remark_on_compaction_lag(admin, name, &settings).await);
+    }
+    notes
 }
 
 /// Fails if the cluster would reject the change, and changes nothing.

@@ -31,6 +31,7 @@ use indicatif::ProgressBar;
 use loggos_client::admin::{Admin, ConfigOwner};
 use loggos_client::{ClientError, Delivery, Producer};
 use loggos_inspect::model::humanize;
+use loggos_inspect::remark_on_tombstones;
 use loggos_protocol::ids::{Timestamp, TopicName};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_runtime::described_configs::DescribedConfigs;
@@ -135,6 +136,8 @@ struct Target {
     partitions: usize,
     /// The oldest timestamp that the input has given it.
     oldest: Option<Timestamp>,
+    /// The records with a key and without a value.
+    tombstones: u64,
 }
 
 impl Tally {
@@ -272,7 +275,13 @@ pub async fn run(mut options: Options) -> Result<(), Failure> {
     bar.finish_and_clear();
     decoder.remarks().iter().for_each(|remark| complain(remark));
     placement.remarks().iter().for_each(|remark| complain(remark));
-    warn_of_retention(&Admin::new(cluster), &tally.topics).await;
+    let admin = Admin::new(cluster);
+    warn_of_retention(&admin, &tally.topics).await;
+    for (topic, target) in &tally.topics {
+        if let Some(remark) = remark_on_tombstones(&admin, topic, target.tombstones).await {
+            complain(&remark);
+        }
+    }
 
     // Lines read before a file failed are written; the failure is still reported.
     let (summary, lines) = tally.failures(&files).unzip();
@@ -337,7 +346,7 @@ impl Sender<'_> {
             let size = humanize::count(partitions, "partition");
             complain(&format!("topic '{topic}' didn't exist, and was created with {size}"));
         }
-        self.tally.topics.insert(topic.clone(), Target { partitions, oldest: None });
+        self.tally.topics.insert(topic.clone(), Target { partitions, oldest: None, tombstones: 0 });
         Ok(())
     }
 
@@ -403,6 +412,7 @@ impl Sender<'_> {
         if let Some(time) = message.timestamp {
             target.oldest = Some(target.oldest.map_or(time, |oldest| oldest.min(time)));
         }
+        target.tombstones += u64::from(message.key.is_some() && message.value.is_none());
         self.tally.bytes +=
             [&message.key, &message.value].into_iter().flatten().map(|part| part.len() as u64).sum::<u64>();
 
