@@ -57,15 +57,15 @@ pub fn jobs(bench: &Bench, has_order: bool, figures: &mut Figures) {
     let one_consumer = consumer_group_rate(bench);
     figures.note("consumer group: jobs/s", one_consumer);
 
-    let mut cases = vec![("no order, one record a fetch", None, ONE_RECORD)];
+    let mut cases = vec![("no order, one record a fetch", Vec::new(), ONE_RECORD)];
     if has_order {
-        cases.push(("order, one record a fetch", Some(ORDER), ONE_RECORD));
-        cases.push(("order, Java's limits", Some(ORDER), BATCHES));
+        cases.push(("order, one record a fetch", vec![ORDER], BATCHES));
+        cases.push(("order, ten records a fetch", vec![ORDER, (FETCH_MAX, "10")], BATCHES));
     }
 
-    for (case, order, limits) in cases {
-        let (done, elapsed) = share_group(bench, order.as_slice(), limits);
-        assert!(order.is_none() || done.out_of_order == 0, "{} jobs ran out of order", done.out_of_order);
+    for (case, configs, limits) in cases {
+        let (done, elapsed) = share_group(bench, &configs, limits);
+        assert!(configs.is_empty() || done.out_of_order == 0, "{} jobs ran out of order", done.out_of_order);
 
         let rate = done.jobs as f64 / elapsed.as_secs_f64();
         figures.note(format!("{case}: jobs/s"), rate);
@@ -79,7 +79,7 @@ pub fn jobs(bench: &Bench, has_order: bool, figures: &mut Figures) {
 pub fn quick_jobs(bench: &Bench, figures: &mut Figures) {
     fill(bench, QUICK_JOBS);
 
-    for limit in ["10", "100", "500"] {
+    for limit in ["1", "10", "100"] {
         let mut work = Work::default();
         while work.elapsed < bench.length {
             let group = bench.group(&[ORDER, (FETCH_MAX, limit)]);

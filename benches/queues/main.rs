@@ -33,7 +33,7 @@ enum Scenario {
     Spread,
     /// Jobs of 50 ms on 1,000 keys in one partition: 32 workers with and without order; a consumer group
     KeyOrder,
-    /// Jobs that take no time on 1,000 keys: eight workers with order, and 10 to 500 records a fetch
+    /// Jobs that take no time on 1,000 keys: eight workers with order, and 1 to 100 records a fetch
     QuickJobs,
     /// One of four members dies
     MemberKilled,

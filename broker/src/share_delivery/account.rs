@@ -213,7 +213,7 @@ impl ShareGroupAccount {
             locks.by_partition.insert(id, (before + tally.ordered_locks_expired, now));
 
             if may_warn(&mut locks.warned_of_expiry_at) {
-                tracing::warn!(%group, %topic, %partition, records = tally.ordered_locks_expired, lock_ms, "locks expired in a share group with order by key, so a key's jobs may have run out of order; unless a worker has crashed, raise share.record.lock.duration.ms, or lower loggos.share.order.max.fetch.records");
+                tracing::warn!(%group, %topic, %partition, records = tally.ordered_locks_expired, lock_ms, "locks expired in a share group with order by key, so a key's jobs may have run out of order; unless a worker has crashed, raise share.record.lock.duration.ms, or lower loggos.share.order.max.fetch.records if you have raised it");
             }
         }
 

@@ -17,6 +17,8 @@ use crate::tiering::fixture::{Tiered, value};
 
 pub const ORDER: (&str, &str) = ("loggos.share.delivery.order", "key");
 pub const FETCH_MAX: &str = "loggos.share.order.max.fetch.records";
+/// Lets one fetch show all the records that are free to run.
+const WIDE: (&str, &str) = (FETCH_MAX, "10");
 
 /// Produces one batch. Each letter is a record's key, and `-` stands for a null key.
 pub fn produce_keys(queue: &Queue, keys: &str) {
@@ -54,7 +56,7 @@ fn drain_in_order(queue: &Queue, member: &mut Member, keys: i64, end: i64) {
 
 #[test]
 fn a_key_goes_on_after_an_accept_or_a_dead_letter_and_a_retry_keeps_its_place() {
-    let queue = Queue::new("ordered", &[ORDER]);
+    let queue = Queue::new("ordered", &[ORDER, WIDE]);
     queue.add_dead_letter_topic(1, true);
     produce_keys(&queue, "aab--ba");
     let mut member = queue.join();
@@ -81,7 +83,7 @@ fn a_key_goes_on_after_an_accept_or_a_dead_letter_and_a_retry_keeps_its_place() 
 
 #[test]
 fn a_clean_close_frees_a_key_at_once_and_a_lost_connection_does_not() {
-    let queue = Queue::new("ordered-sessions", &[ORDER]);
+    let queue = Queue::new("ordered-sessions", &[ORDER, WIDE]);
     produce_keys(&queue, "abab");
     let (mut closing, mut crashing) = (queue.join(), queue.join());
     assert_eq!((closing.acquire(1), crashing.acquire(1)), (vec![(0, 1)], vec![(1, 1)]));
@@ -100,7 +102,7 @@ fn a_clean_close_frees_a_key_at_once_and_a_lost_connection_does_not() {
 fn a_new_leader_delivers_nothing_of_a_key_whose_job_may_still_run() {
     let dir = TempDir::with_prefix("loggos-queues-").expect("a temporary directory");
     let mut servers = combined::cluster(&dir, &["--session-timeout-ms", "4000"]);
-    let configs = [ORDER, ("share.record.lock.duration.ms", "60000")];
+    let configs = [ORDER, WIDE, ("share.record.lock.duration.ms", "60000")];
     let queue = Queue::on(&bootstrap(&servers), "ordered", 1, &[], &configs);
     let old = leader(&servers, &queue);
     eventually("all replicas are in sync", || in_sync_at(&servers[old], &queue.name) == Some(3));
@@ -122,7 +124,7 @@ fn a_new_leader_delivers_nothing_of_a_key_whose_job_may_still_run() {
 
 #[test]
 fn the_order_applies_to_a_running_group_and_ends_with_its_config() {
-    let queue = Queue::new("ordered-later", &[]);
+    let queue = Queue::new("ordered-later", &[WIDE]);
     produce_keys(&queue, "aaaa");
     let mut member = queue.join();
     member.acquire(1);
@@ -154,7 +156,7 @@ fn members_with_the_default_limits_divide_the_keys() {
 
 #[test]
 fn compressed_batches_arrive_in_order_and_whole() {
-    let queue = Queue::new("ordered-codecs", &[ORDER]);
+    let queue = Queue::new("ordered-codecs", &[ORDER, WIDE]);
     for compression in [Compression::Gzip, Compression::Snappy, Compression::Lz4, Compression::Zstd] {
         produce_in_turn(&queue, compression, 70, 300);
     }
@@ -165,7 +167,7 @@ fn compressed_batches_arrive_in_order_and_whole() {
 fn keys_are_read_from_the_tier() {
     let tiered = Tiered::lone(&[]);
     tiered.create("cold", "");
-    let queue = Queue::on(&tiered.bootstrap(), "cold", 1, &[], &[ORDER]);
+    let queue = Queue::on(&tiered.bootstrap(), "cold", 1, &[], &[ORDER, WIDE]);
     for _ in 0..4 {
         produce_in_turn(&queue, Compression::None, 30, 100);
     }
@@ -196,7 +198,7 @@ fn a_waiting_record_that_compaction_removes_is_finished() {
 
 #[test]
 fn removed_records_of_a_surviving_batch_are_never_acquired() {
-    let queue = Queue::new("ordered-gaps", &[ORDER]);
+    let queue = Queue::new("ordered-gaps", &[ORDER, WIDE]);
     produce_keys(&queue, "a");
     let mut member = queue.join();
     assert_eq!(member.fetch(10).offsets(), [0]);
@@ -274,7 +276,7 @@ fn a_stuck_key_is_shown_with_what_waits_behind_it_and_stops_the_reading_ahead() 
 
 #[test]
 fn a_group_over_its_memory_still_passes_a_slow_key_and_takes_a_redrive() {
-    let queue = Queue::alone("crowded", &["loggos.share.state.max.bytes=1048576"], &[ORDER]);
+    let queue = Queue::alone("crowded", &["loggos.share.state.max.bytes=1048576"], &[ORDER, WIDE]);
     queue.add_dead_letter_topic(1, true);
     queue.brokers.create("backlog", 1, -1, &[]);
     let backlog = keyed_batch_of(Compression::None, (0..12_000).map(|_| (Some("hot"), "job")));

@@ -17,12 +17,12 @@ const EXPIRED: &str = "loggos_share_ordered_locks_expired_total";
 const FORMER_LEADER: &str = "held locks through a change of leader";
 
 #[test]
-fn a_fetch_takes_ten_records_unless_the_group_allows_more() {
-    let queue = Queue::new("ordered-ten", &[ORDER]);
+fn a_fetch_takes_one_record_unless_the_group_allows_more() {
+    let queue = Queue::new("ordered-one", &[ORDER]);
     produce_keys(&queue, "abcdefghijklmnopqrstuvwxyz");
     let mut member = queue.join();
     member.limits.strict = false;
-    assert_eq!(member.fetch(500).offsets().len(), 10);
+    assert_eq!(member.fetch(500).offsets().len(), 1);
 
     queue.brokers.configure_group(&queue.name, &[(FETCH_MAX, "12")]);
     assert_eq!(member.fetch(500).offsets().len(), 12);

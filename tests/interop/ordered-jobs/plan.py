@@ -9,6 +9,9 @@ from enum import Enum
 CLIENTS = ("java", "python", "go")
 WORKERS = 4
 QUICK_JOB_MS = 50
+# The default of loggos.share.order.max.fetch.records, and the guide's value for quick jobs.
+DEFAULT_FETCH_RECORDS = 1
+RAISED_FETCH_RECORDS = 10
 # A job with a key of its own survives compaction, and so keeps its batch in the log.
 SHARE_OF_UNIQUE_KEYS = 0.1
 
@@ -40,6 +43,7 @@ class Plan:
     # The first worker begins alone, as in a deployment.
     clients: tuple[str, ...]
     events: tuple[Event, ...]
+    fetch_records_max: int
 
     def jobs(self) -> Iterator[Job]:
         dice = random.Random(f"jobs of {self.seed}")
@@ -89,4 +93,5 @@ def draw(seed: int) -> Plan:
         longest_job_ms=dice.choice((QUICK_JOB_MS, QUICK_JOB_MS, 500, 2000)),
         clients=tuple(clients),
         events=draw_events(dice, events),
+        fetch_records_max=dice.choice((DEFAULT_FETCH_RECORDS, DEFAULT_FETCH_RECORDS, RAISED_FETCH_RECORDS)),
     )

@@ -23,7 +23,7 @@ sys.path.append(str(HERE.parents[1] / "harness"))
 from cluster import BINARY, LoopbackServer, start_cluster  # noqa: E402
 from confluent_kafka import Producer  # noqa: E402
 from machine import DEADLINE_SECONDS, JAVA, PEERS, Machine, Process  # noqa: E402
-from plan import Event, Job, Plan, draw  # noqa: E402
+from plan import DEFAULT_FETCH_RECORDS, Event, Job, Plan, draw  # noqa: E402
 from runner import passes  # noqa: E402
 from verdict import History, WorkerLog  # noqa: E402
 
@@ -71,6 +71,8 @@ class Trial:
             "group", "configure", GROUP, "--order=key", "--dead-letter", "share.auto.offset.reset=earliest",
             f"share.record.lock.duration.ms={self.plan.lock_seconds * 1000}",
         )  # fmt: skip
+        if self.plan.fetch_records_max != DEFAULT_FETCH_RECORDS:
+            self.loggos("group", "configure", GROUP, f"loggos.share.order.max.fetch.records={self.plan.fetch_records_max}")
         if not self.plan.may_fail_jobs():
             # The queue doesn't get empty in time if a close makes a job back off.
             self.loggos("group", "configure", GROUP, f"--backoff={2 * DEADLINE_SECONDS}s")

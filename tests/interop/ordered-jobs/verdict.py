@@ -6,8 +6,6 @@ from dataclasses import dataclass, field
 
 from plan import Event, Job, Plan
 
-# The default of loggos.share.order.max.fetch.records.
-FETCH_RECORDS_MAX = 10
 # Java's client at times returns two responses of one broker in a poll.
 JAVA_FETCHES_PER_POLL = 2
 # How long a handover or a stop waits for acknowledgements.
@@ -137,7 +135,7 @@ class History:
         for worker in self.workers:
             fetches = JAVA_FETCHES_PER_POLL if worker.client == "java" else 1
             largest_poll = max((records for _, records in worker.polls), default=0)
-            if largest_poll > FETCH_RECORDS_MAX * fetches * self.plan.servers:
+            if largest_poll > self.plan.fetch_records_max * fetches * self.plan.servers:
                 faults.append(f"one poll of a {worker.client} worker got {largest_poll} records")
         return faults
 

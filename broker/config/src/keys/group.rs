@@ -42,7 +42,7 @@ configs! {
         loggos_share_extra_attempts: u32 = ("loggos.share.extra.attempts", Int(between(0, 10)), "2");
         /// The most records of one fetch, with order by key. A worker must finish them within their lock.
         loggos_share_order_max_fetch_records: u32 =
-            ("loggos.share.order.max.fetch.records", Int(POSITIVE), "10");
+            ("loggos.share.order.max.fetch.records", Int(POSITIVE), "1");
         /// The most bytes of a partition that are held beyond its retention.
         loggos_share_retention_hold_bytes: u64 =
             ("loggos.share.retention.hold.bytes", Long(at_least(0)), "1073741824");

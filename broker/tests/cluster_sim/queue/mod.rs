@@ -95,6 +95,7 @@ impl Queue {
         let view = Arc::make_mut(&mut queue.world.registry.view);
         let configs = view.group_configs.get_mut(&queue.group).unwrap();
         configs.insert("loggos.share.delivery.order".to_owned(), "key".to_owned());
+        configs.insert("loggos.share.order.max.fetch.records".to_owned(), "10".to_owned());
         configs.insert("share.record.lock.duration.ms".to_owned(), ORDERED_LOCK_MS.to_string());
 
         queue.world.registry.set_config("retention.ms", "2000");

@@ -13,8 +13,12 @@ const ORDER: &str = "loggos.share.delivery.order";
 
 /// Switches the order on while no fault keeps a broker from learning that, and begins the checks.
 pub async fn switch_on(world: &World, topic: &TopicPlan) {
-    let configs =
-        [(ORDER, "key".to_owned()), ("share.record.lock.duration.ms", LOCK.as_millis().to_string())];
+    let fetch_records_max = if world.one_in(3) { "1" } else { "10" };
+    let configs = [
+        (ORDER, "key".to_owned()),
+        ("share.record.lock.duration.ms", LOCK.as_millis().to_string()),
+        ("loggos.share.order.max.fetch.records", fetch_records_max.to_owned()),
+    ];
     let configured = world.retry(async || queue::set_configs(world, topic, &configs).await);
     world.require("the order by key", LIVENESS_TIMEOUT, configured).await;
 

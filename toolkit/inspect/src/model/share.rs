@@ -50,7 +50,7 @@ fn locks_expired(row: &PartitionLag) -> Option<Finding> {
         row.id
     );
     let remedy = "Unless a worker has crashed, raise the group config share.record.lock.duration.ms, or lower \
-                  loggos.share.order.max.fetch.records, so that workers finish all that they fetch in time.";
+                  loggos.share.order.max.fetch.records if you have raised it, so that workers finish in time.";
     Some(Finding::new(Warning, Kind::LocksExpired, message, remedy))
 }
 
