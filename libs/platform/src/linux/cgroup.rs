@@ -6,6 +6,13 @@ use std::path::Path;
 /// Control groups of version 1 show a huge number for no limit.
 const UNLIMITED: u64 = 1 << 60;
 
+/// The files with a limit, each with the key that precedes the number. Above `memory.high`, the kernel all
+/// but stops a process.
+const VERSION_2_LIMITS: [(&str, &str); 2] = [("memory.max", ""), ("memory.high", "")];
+/// A container sees the limits of its group's ancestors only as `hierarchical_memory_limit`.
+const VERSION_1_LIMITS: [(&str, &str); 2] =
+    [("memory.limit_in_bytes", ""), ("memory.stat", "hierarchical_memory_limit ")];
+
 /// The lowest limit in bytes of the group of `process`, a directory in `/proc`, and of its ancestors.
 pub fn memory_limit(process: &Path) -> Option<u64> {
     lowest_limit(&read_to_string(process.join("cgroup")).ok()?, Path::new("/sys/fs/cgroup"))
@@ -14,11 +21,16 @@ pub fn memory_limit(process: &Path) -> Option<u64> {
 fn lowest_limit(groups: &str, mount: &Path) -> Option<u64> {
     let of_group = |line: &str| {
         let (controllers, group) = line.split_once(':')?.1.split_once(":/")?;
-        let file = if controllers.is_empty() { "memory.max" } else { "memory.limit_in_bytes" };
-        let read = |group: &Path| read_to_string(mount.join(controllers).join(group).join(file)).ok();
-        Path::new(group).ancestors().filter_map(|group| read(group)?.trim().parse().ok()).min()
+        let settings = if controllers.is_empty() { VERSION_2_LIMITS } else { VERSION_1_LIMITS };
+
+        let dirs = Path::new(group).ancestors().map(|group| mount.join(controllers).join(group));
+        dirs.flat_map(|dir| settings.map(|(file, key)| read_limit(&dir.join(file), key))).flatten().min()
     };
     groups.lines().filter_map(of_group).min().filter(|limit| *limit < UNLIMITED)
+}
+
+fn read_limit(file: &Path, key: &str) -> Option<u64> {
+    read_to_string(file).ok()?.lines().find_map(|line| line.strip_prefix(key)?.trim().parse().ok())
 }
 
 #[cfg(test)]
@@ -42,5 +54,10 @@ mod tests {
         // Docker mounts the container's own group as the root.
         set("memory", "memory.limit_in_bytes", "200");
         assert_eq!(lowest_limit("5:cpu:/docker/a\n4:memory:/docker/a\n", mount.path()), Some(200));
+
+        set("pod/server", "memory.high", "100");
+        assert_eq!(lowest_limit("0::/pod/server\n", mount.path()), Some(100));
+        set("memory", "memory.stat", "cache 1\nhierarchical_memory_limit 150\nhierarchical_memsw_limit 2");
+        assert_eq!(lowest_limit("4:memory:/docker/a\n", mount.path()), Some(150));
     }
 }
