@@ -227,7 +227,12 @@ impl DriverStorage {
     pub fn take_snapshot(&self, tree: &Tree, slot: Slot, head: Bytes) {
         // The clone is cheap: it shares its structure with the tree.
         let tree = tree.clone();
-        self.spawn(move |ledger| match ledger.write_snapshot(slot, &head, &tree.snapshot()) {
+        self.spawn(move |ledger| {
+            let state = tree.snapshot();
+            // While the clone lives, each write copies its node. So drop the clone before the disk is used.
+            drop(tree);
+
+            match ledger.write_snapshot(slot, &head, &state) {
             Ok(meta) => {
                 metrics::SNAPSHOTS.increment(1);
                 StorageCompletion::Event(PaxosEvent::SnapshotStored { slot: meta.slot, bytes: meta.bytes })
@@ -235,6 +240,7 @@ impl DriverStorage {
             Err(error) => {
                 tracing::error!(%error, %slot, "failed to write a snapshot; the log is kept until the next one");
                 StorageCompletion::Event(PaxosEvent::SnapshotNotStored { slot })
+            }
             }
         });
     }

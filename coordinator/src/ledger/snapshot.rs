@@ -162,7 +162,7 @@ impl SnapshotStore {
             .and_then(|()| file.sync_data())
             .map_err(|e| LedgerError::io("write", temporary, &e))?;
 
-        self.verify(&file, temporary, slot).map(drop)
+        check_written(&*file, temporary, &parts)
     }
 
     /// Deletes an incomplete snapshot, since the disk may be short of space. If that fails, the next start
@@ -355,6 +355,29 @@ impl SnapshotStore {
         }
         Ok(Snapshot { meta: SnapshotMeta { slot, bytes: length as u64 }, head, state })
     }
+}
+
+/// Checks that `file` holds exactly these `parts`. It is read in pieces, because a second copy of a snapshot
+/// would raise the server's peak of memory.
+fn check_written(file: &dyn DiskFile, path: &Path, parts: &[IoSlice<'_>]) -> Result<(), LedgerError> {
+    let io = |e: std::io::Error| LedgerError::io("read", path, &e);
+    let differs =
+        || LedgerError::Corrupt { path: path.to_owned(), why: "it differs from what was written".to_owned() };
+    if file.len().map_err(io)? != parts.iter().map(|part| part.len() as u64).sum::<u64>() {
+        return Err(differs());
+    }
+
+    let mut buffer = Vec::new();
+    let mut position = 0;
+    for written in parts.iter().flat_map(|part| part.chunks(PIECE)) {
+        buffer.resize(written.len(), 0);
+        file.read_exact_with_retries(&mut buffer, position).map_err(io)?;
+        if buffer != written {
+            return Err(differs());
+        }
+        position += written.len() as u64;
+    }
+    Ok(())
 }
 
 fn header(slot: Slot, head: &[u8], state: &[u8]) -> BytesMut {
