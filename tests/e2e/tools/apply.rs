@@ -302,3 +302,18 @@ fn a_check_with_rights_on_its_topics_only_sees_no_difference_in_a_move() {
     dir.write("cluster.toml", "[topics.wide]\nreplication-factor = 1");
     dir.run(check, 2, &["has the replication factor 2"]);
 }
+
+#[test]
+fn a_file_with_only_quotas_needs_no_right_to_list_acls() {
+    let server = Server::secured(&[]);
+    let (dir, at) = (Scratch::new(), as_server(&server));
+    dir.ok(&format!("user create ci {at}"));
+    dir.ok(&format!("acl allow ci alter-configs cluster {at}"));
+
+    dir.write("quotas.toml", "[[quotas]]\nuser = 'shop'\nproduce = '1MB/s'");
+    dir.run(
+        "apply quotas.toml --client-config ci.properties",
+        0,
+        &["made 1 change", "could not check the ACLs"],
+    );
+}

@@ -35,7 +35,14 @@ pub async fn state(admin: &Admin, declaration: &Declaration) -> Result<State, Cl
     if has_users || !declaration.acls.is_empty() {
         state.acls = admin.describe_acls(&AclFilter::default()).await?.into_iter().collect();
     } else if !declaration.principals().is_empty() {
-        state.acls = acls_if_any(admin).await?.into_iter().collect();
+        // Quotas alone need no right to list ACLs.
+        match acls_if_any(admin).await {
+            Ok(acls) => state.acls = acls.into_iter().collect(),
+            Err(error) if error.code() == Some(ErrorCode::CLUSTER_AUTHORIZATION_FAILED) => {
+                state.are_acls_hidden = true;
+            }
+            Err(error) => return Err(error),
+        }
     }
     if (has_users && !declaration.keeps_other_settings) || !declaration.quotas.is_empty() {
         state.quotas = admin.describe_quotas().await?;

@@ -34,6 +34,8 @@ pub struct State {
     /// The users that have a password, compared with the declared one.
     pub passwords: BTreeMap<String, Comparison>,
     pub acls: BTreeSet<Acl>,
+    /// Whether the user may not list the ACLs, which a declaration with only quotas tolerates.
+    pub are_acls_hidden: bool,
     pub quotas: BTreeMap<ClientEntity, Quotas>,
 }
 
@@ -375,7 +377,7 @@ mod tests {
             let topics = topics.into_iter().map(|(name, (partitions, replication_factors, overrides))| {
                 (name, TopicState { partitions, replication_factors, overrides })
             });
-            State { topics: topics.collect(), groups, passwords, acls, quotas, are_moves_hidden: false }
+            State { topics: topics.collect(), groups, passwords, acls, quotas, ..State::default() }
         }
     }
 

@@ -20,6 +20,8 @@ use crate::preview;
 
 const HIDDEN_MOVES: &str = "could not check for reassignments, which needs describe on the cluster; during \
                             one, a topic seems to have a higher replication factor";
+const HIDDEN_ACLS: &str =
+    "could not check the ACLs of the quotas' users, which needs describe on the cluster";
 
 pub struct Review {
     pub changes: Vec<Change>,
@@ -99,6 +101,9 @@ impl Review {
         notes.extend(omissions.warnings);
         if state.are_moves_hidden {
             notes.push(HIDDEN_MOVES.to_owned());
+        }
+        if state.are_acls_hidden {
+            notes.push(HIDDEN_ACLS.to_owned());
         }
 
         Ok(Self {

@@ -143,6 +143,10 @@ async fn attempt(admin: &Admin, declaration: &Declaration) -> Result<Plan, Clien
     for change in &plan.changes {
         execute::make(admin, change).await?;
         report_change(change);
+        // Report this at once, since another attempt's plan would lack the change.
+        for note in execute::notes_on_revocations(admin, std::slice::from_ref(change)).await {
+            report(format_args!("warning: {note}"));
+        }
     }
 
     for conflict in &plan.conflicts {
