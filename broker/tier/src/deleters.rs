@@ -25,15 +25,15 @@ struct Deleter {
 
 /// The principals that have deleted tiered topics, in the order of their last deletions.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Deleters {
+pub struct TopicDeleters {
     deleters: Vec<Deleter>,
 }
 
-impl Record for Deleters {
+impl Record for TopicDeleters {
     const WHAT: &'static str = "the deleters of tiered topics";
 }
 
-impl Deleters {
+impl TopicDeleters {
     pub fn has_deleted(&self, principal: &str, topic: TopicId) -> bool {
         let topic = topic.to_string();
         self.deleters.iter().any(|one| one.principal == principal && one.topics.contains(&topic))
@@ -62,14 +62,14 @@ impl Deleters {
 }
 
 #[boxed]
-pub async fn read(registry: &Registry) -> Result<Deleters, RegistryError> {
+pub async fn read(registry: &Registry) -> Result<TopicDeleters, RegistryError> {
     Ok(catalog::decode(registry.session().get_latest(PATH).await?.as_ref())?.0)
 }
 
 /// Records that `principal` is authorized to delete these `topics`, and is about to.
 #[boxed]
 pub async fn record(registry: &Registry, principal: &str, topics: &[TopicId]) -> Result<(), RegistryError> {
-    let add = |deleters: &mut Deleters| {
+    let add = |deleters: &mut TopicDeleters| {
         deleters.add(principal, topics);
         true
     };
@@ -86,7 +86,7 @@ mod tests {
 
     #[test]
     fn a_busy_deleter_displaces_only_its_own_oldest_deletions() {
-        let mut deleters = Deleters::default();
+        let mut deleters = TopicDeleters::default();
         deleters.add("User:payroll", &[id(1)]);
         for batch in 1..=20 {
             deleters.add("User:ci", &Vec::from_iter((0..1000).map(|number| id(batch * 1000 + number))));

@@ -31,9 +31,8 @@ pub fn now() -> Timestamp {
 #[doc(hidden)]
 pub fn now_and_moment() -> (Timestamp, Moment) {
     let virtual_ms = VIRTUAL_MS.get();
-    let moment = moment_at(virtual_ms);
-    let reading = Reading { wall: local_at(virtual_ms).raw(), monotonic: moment.since(Moment::new(0)) };
-    (Timestamp::new(reference_at(virtual_ms).timestamp(reading)), moment)
+    let reading = reading_at(virtual_ms);
+    (Timestamp::new(reference_at(virtual_ms).timestamp(reading)), Moment::new(reading.monotonic))
 }
 
 /// The wall-clock time, for expiry. `None` in a broker whose clock no majority confirms: nothing may be
@@ -57,7 +56,12 @@ fn local_at(virtual_ms: Option<i64>) -> Timestamp {
 
 #[doc(hidden)]
 pub fn reading() -> Reading {
-    Reading { wall: local().raw(), monotonic: moment().since(Moment::new(0)) }
+    reading_at(VIRTUAL_MS.get())
+}
+
+#[inline]
+fn reading_at(virtual_ms: Option<i64>) -> Reading {
+    Reading { wall: local_at(virtual_ms).raw(), monotonic: moment_at(virtual_ms).since(Moment::new(0)) }
 }
 
 #[doc(hidden)]

@@ -19,15 +19,14 @@ use loggos_protocol::kafka::messages::{
     AlterShareGroupOffsetsRequest, DeleteShareGroupOffsetsRequest, DescribeConfigsRequest,
     DescribeShareGroupOffsetsRequest, ShareAcknowledgeRequest,
 };
-use loggos_protocol::kafka::{ErrorCode, redrive};
+use loggos_protocol::kafka::{ErrorCode, GROUP_RESOURCE, redrive};
 
 use super::{Admin, BrokerAdmin, ConfigChange, ConfigValue, Results, only};
 use crate::coordinator_link::Key;
 use crate::error::ClientError;
 use crate::wire::{by_topic, check_with, partition_of, wire_name, wire_text};
 
-/// Kafka's resource type for the configs of a group, and the source of those that are set.
-const GROUP_RESOURCE: i8 = 32;
+/// Kafka's source of the configs that are set on a group.
 const SOURCE_GROUP: i8 = 8;
 
 /// Where a share group stands in a partition.

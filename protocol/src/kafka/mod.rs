@@ -62,5 +62,8 @@ pub use kafka_protocol::messages;
 pub use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion, Message, StrBytes};
 pub use unsupported_version::refuse;
 
+/// The resource type of a group in the requests that describe, list and alter configs.
+pub const GROUP_RESOURCE: i8 = 32;
+
 /// The internal topic that shows the groups' committed offsets.
 pub const OFFSETS_TOPIC: &str = "__consumer_offsets";

@@ -8,13 +8,10 @@ use bytes::Bytes;
 use loggos_protocol::batch::{BatchBuilder, BatchOptions, Compression, Record, RecordView, records, split};
 use loggos_protocol::ids::{Timestamp, TopicId};
 use loggos_protocol::kafka::messages::*;
-use loggos_protocol::kafka::{ErrorCode, KafkaRequest, StrBytes};
+use loggos_protocol::kafka::{ErrorCode, GROUP_RESOURCE, KafkaRequest, StrBytes};
 
 use crate::wait::{DEADLINE, eventually, until};
 use crate::wire::{Client, name, text};
-
-/// The resource type of a group's configs.
-const GROUP_RESOURCE: i8 = 32;
 
 /// The bootstrap addresses of a cluster, of which some may be down.
 #[derive(Clone, Debug)]

@@ -11,14 +11,12 @@ use loggos_protocol::acl::{
     ANY_USER, Acl, AclFilter, Operation, Permission, Resource, ResourceType, WILDCARD,
 };
 use loggos_protocol::ids::GroupId;
+use loggos_protocol::kafka::GROUP_RESOURCE;
 use loggos_protocol::kafka::messages::ListConfigResourcesRequest;
 use loggos_protocol::printable::shell_word;
 use loggos_runtime::described_configs::DescribedConfigs;
 
 use crate::model::config::DEAD_LETTER_TOPIC;
-
-/// Kafka's code of a group among the owners of configs.
-const GROUP_RESOURCE: i8 = 32;
 
 /// A note for each group whose dead letters still go to a topic that its users may no longer write.
 /// `revoking` has the allowing ACLs that were just deleted, or the denials that were just created.

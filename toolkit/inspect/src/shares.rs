@@ -6,17 +6,15 @@ use futures::future::join_all;
 use loggos_protocol::acl::Operation;
 use loggos_protocol::facts::{Fetcher, Query, QueueFacts};
 use loggos_protocol::ids::{BrokerId, GroupId, TopicName, TopicPartition};
-use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::DescribeConfigsRequest;
 use loggos_protocol::kafka::messages::describe_configs_request::DescribeConfigsResource;
+use loggos_protocol::kafka::{ErrorCode, GROUP_RESOURCE};
 
 use crate::inspector::{GROUPS, Inspector, wire_text};
 use crate::model::blind_spot::BlindSpot;
 use crate::model::config::{Config, DEAD_LETTER_TOPIC};
 use crate::model::group::Group;
 
-/// A group's resource type in `DescribeConfigs`.
-const GROUP_RESOURCE: i8 = 32;
 /// How the group configs begin that apply only to other kinds of groups.
 const FOREIGN_PREFIXES: [&str; 2] = ["consumer.", "streams."];
 

@@ -23,7 +23,7 @@ use loggos_protocol::kafka::messages::{
     self, ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse, DescribeConfigsRequest,
     DescribeGroupsRequest, OffsetCommitRequest, OffsetFetchRequest,
 };
-use loggos_protocol::kafka::{ErrorCode, KafkaRequest, StrBytes, commit_topic_id};
+use loggos_protocol::kafka::{ErrorCode, GROUP_RESOURCE, KafkaRequest, StrBytes, commit_topic_id};
 use tokio::time::{Instant, timeout_at};
 
 use crate::admin::AuthorizedOperations;
@@ -46,7 +46,6 @@ const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(5);
 const DEFAULT_SESSION_TIMEOUT: Duration = Duration::from_secs(45);
 const SESSION_TIMEOUT_KEY: &str = "consumer.session.timeout.ms";
 const SESSION_TIMEOUT_AGE_MAX: Duration = Duration::from_secs(60);
-const GROUP_RESOURCE: i8 = 32;
 /// For how long commits trust a topic's id.
 const TOPIC_ID_AGE_MAX: Duration = Duration::from_secs(1);
 

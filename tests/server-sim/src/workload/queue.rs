@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use loggos_protocol::batch;
-use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::incremental_alter_configs_request::{
     AlterConfigsResource, AlterableConfig,
 };
@@ -14,6 +13,7 @@ use loggos_protocol::kafka::messages::share_fetch_response::PartitionData;
 use loggos_protocol::kafka::messages::{
     IncrementalAlterConfigsRequest, ShareFetchRequest, ShareGroupHeartbeatRequest,
 };
+use loggos_protocol::kafka::{ErrorCode, GROUP_RESOURCE};
 
 use super::connection::Connection;
 use super::routing::{self, Coordinator};
@@ -22,7 +22,6 @@ use crate::oracle::{History, Job, PartitionId, Sent};
 use crate::plan::TopicPlan;
 use crate::world::World;
 
-const GROUP_RESOURCE: i8 = 32;
 pub const DELIVERY_LIMIT: i16 = 10;
 
 #[derive(Clone, Copy, PartialEq, Eq)]

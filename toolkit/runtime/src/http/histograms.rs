@@ -73,9 +73,9 @@ struct HistogramFamily {
 }
 
 /// The declared histograms, by name.
-pub(super) struct Histograms(BTreeMap<&'static str, HistogramFamily>);
+pub(super) struct HistogramRegistry(BTreeMap<&'static str, HistogramFamily>);
 
-impl Histograms {
+impl HistogramRegistry {
     pub(super) fn new(declared: impl Iterator<Item = &'static Descriptor>) -> Self {
         let family = |descriptor| HistogramFamily { descriptor, series: Mutex::default() };
         Self(declared.map(|descriptor| (descriptor.name, family(descriptor))).collect())
@@ -107,7 +107,7 @@ impl Histograms {
 
 /// Records histograms in `histograms`, and all else in `others`.
 pub(super) struct BucketRecorder {
-    pub histograms: &'static Histograms,
+    pub histograms: &'static HistogramRegistry,
     pub others: PrometheusRecorder,
 }
 
@@ -150,7 +150,7 @@ mod tests {
     fn the_text_is_that_of_the_prometheus_recorder() {
         for labels in [vec![], vec![Label::new("api", "Produce"), Label::new("odd", "a\"b\n")]] {
             let key = Key::from_parts(WAIT.name, labels);
-            let ours = Histograms::new([&WAIT].into_iter());
+            let ours = HistogramRegistry::new([&WAIT].into_iter());
             let builder = PrometheusBuilder::new().set_buckets(&LATENCY_BUCKETS_SECONDS).expect("buckets");
             let theirs = builder.build_recorder();
             theirs.describe_histogram(WAIT.name.into(), None, WAIT.help.into());

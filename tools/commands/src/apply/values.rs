@@ -198,9 +198,7 @@ fn user_or_wildcard(node: &Node) -> Result<String, Error> {
 
 fn host_pattern(node: &Node) -> Result<String, Error> {
     let host = text(node)?;
-    if host.parse::<HostPattern>().is_err() {
-        return Err(node.expected("an IP address, a network such as 10.0.0.0/8, or *"));
-    }
+    host.parse::<HostPattern>().map_err(|error| node.error(error))?;
     Ok(host)
 }
 

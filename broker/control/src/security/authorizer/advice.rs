@@ -35,23 +35,23 @@ pub fn allow_command(user: &str, operation: Operation, resource: Resource<'_>) -
 }
 
 /// Why an ACL that Kafka accepts can never match a request; `None` if the ACL is effective.
-pub fn why_ineffective(Acl { pattern, entry }: &Acl) -> Option<&'static str> {
+pub fn why_ineffective(Acl { pattern, entry }: &Acl) -> Option<String> {
     let is_wildcard = pattern.pattern_type == PatternType::Literal && pattern.name == WILDCARD;
     let has_operation = entry.operation == Operation::All
         || pattern.resource_type.operations().contains(&entry.operation)
         || (pattern.resource_type, entry.operation) == (ResourceType::Cluster, Operation::Delete);
 
     if !entry.principal.starts_with(USER_TYPE) {
-        Some("every principal begins with User:, in this letter case")
-    } else if entry.host.parse::<HostPattern>().is_err() {
-        Some("a host is an IP address, a network such as 10.0.0.0/8, or *")
+        Some("every principal begins with User:, in this letter case".to_owned())
+    } else if let Err(error) = entry.host.parse::<HostPattern>() {
+        Some(error.to_string())
     } else if pattern.resource_type == ResourceType::Topic
         && !is_wildcard
         && !TopicName::is_valid(&pattern.name)
     {
-        Some("no topic has such a name; a pattern is a name, a prefix, or the literal * alone")
+        Some("no topic has such a name; a pattern is a name, a prefix, or the literal * alone".to_owned())
     } else if !has_operation {
-        Some("this type of resource has no such operation")
+        Some("this type of resource has no such operation".to_owned())
     } else {
         None
     }

@@ -2,12 +2,12 @@
 
 use bytes::Bytes;
 use loggos_protocol::ids::Timestamp;
-use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::group_pause::{self, GroupPause, Reset};
 use loggos_protocol::kafka::messages::incremental_alter_configs_request::{
     AlterConfigsResource, AlterableConfig,
 };
 use loggos_protocol::kafka::messages::{DescribeGroupsRequest, IncrementalAlterConfigsRequest};
+use loggos_protocol::kafka::{ErrorCode, GROUP_RESOURCE};
 use loggos_protocol::tiering::Tagged;
 
 use super::group_of;
@@ -18,7 +18,6 @@ use crate::workload::routing::{self, Coordinator};
 use crate::workload::{offsets, text};
 use crate::world::World;
 
-const GROUP_RESOURCE: i8 = 32;
 const DELETE: i8 = 1;
 /// How often the operator looks whether a pause is complete.
 const POLLS: usize = 40;
