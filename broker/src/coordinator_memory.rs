@@ -1,11 +1,11 @@
 //! Finds the smallest memory limit among the coordination servers. Each holds all committed consumer offsets
-//! in memory, so the default limit on the number of those offsets is derived from that value.
+//! in memory, so the default limit of those offsets is derived from that value.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use loggos_config::offsets_limit::CoordinatorMemory;
+use loggos_config::offsets_limit::{AvailableMemory, CoordinatorMemory};
 use loggos_registry::Registry;
 
 use crate::group::ownership::group_coordinator::GroupCoordinator;
@@ -20,18 +20,22 @@ const FIRST_RETRY: Duration = Duration::from_secs(1);
 type MemberMemory = BTreeMap<i32, Option<u64>>;
 
 pub(crate) async fn run(registry: Registry, groups: Arc<GroupCoordinator>) {
+    let broker = loggos_budget::memory_bytes();
+    let report = |coordinator| groups.set_memory(AvailableMemory { coordinator, broker });
+    report(CoordinatorMemory::NotYetQueried);
+
     let mut members = MemberMemory::new();
     let mut retry = FIRST_RETRY;
     loop {
         if registry.session().is_external() {
-            groups.set_coordinator_memory(CoordinatorMemory::Unreported);
+            report(CoordinatorMemory::Unreported);
         } else if let Ok(ensemble) = registry.ensemble().await {
             // Skip witnesses: servers that only vote, and so have no client address and don't store the
             // registry.
             let serving = ensemble.servers.iter().filter(|server| server.address.is_some());
             let reported = serving.map(|server| (server.id, server.memory.map(|(_, limit)| limit)));
             members = updated(&members, reported);
-            groups.set_coordinator_memory(smallest(&members));
+            report(smallest(&members));
         }
 
         if !members.is_empty() && members.values().all(Option::is_some) {

@@ -11,6 +11,7 @@
 //! | [`layers`] | a topic's overrides, and the configs that Loggos adds below them |
 //! | `resolve` | builds the typed configs from the sources |
 //! | `group` | a group's overrides, within the broker's bounds |
+//! | [`offset_usage`] | estimates the memory that committed offsets take |
 //! | [`offsets_limit`] | each broker's share of the limit of offsets, whose default follows the coordinator's memory |
 //! | [`scope`] | overrides for one listener |
 //! | [`change`] | set, delete, append and subtract |
@@ -25,6 +26,7 @@ mod key;
 pub mod keys;
 pub mod layers;
 mod offset_reset;
+pub mod offset_usage;
 pub mod offsets_limit;
 pub mod planted;
 mod resolve;

@@ -170,9 +170,13 @@ pub struct ExtraFacts {
     /// the tier has no entry.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub trial_starts: Vec<(TopicPartition, Offset)>,
-    /// The offsets of this broker's groups, and its share of `loggos.group.offsets.max`.
+    /// The offsets of this broker's groups, and how many of their average size its limit allows.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub group_offsets: Option<(usize, usize)>,
+    /// The estimated memory of those offsets, and the most that they may take, which is `usize::MAX` under a
+    /// limit that was set. `None` from older versions.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub group_offset_bytes: Option<(usize, usize)>,
     /// The clients whose requests it has lately refused for their versions.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub refused_clients: Vec<RefusedClient>,

@@ -47,6 +47,11 @@ impl Inspector {
         self.extra.iter().filter_map(|(id, extra)| Some((*id, extra.group_offsets?))).collect()
     }
 
+    /// The memory of each broker's offsets, and the most that they may take. Older brokers have no entry.
+    pub fn group_offset_bytes(&self) -> BTreeMap<BrokerId, (usize, usize)> {
+        self.extra.iter().filter_map(|(id, extra)| Some((*id, extra.group_offset_bytes?))).collect()
+    }
+
     /// Whether the groups that were collected are all that the user may see.
     pub fn knows_all_groups(&self) -> bool {
         self.responsive.len() == self.metadata.brokers.len() && !self.lacks_groups.load(Ordering::Relaxed)

@@ -110,7 +110,7 @@ configs! {
         /// How often lag and traffic are sampled for metrics and charts; the same on all brokers.
         loggos_facts_interval: Duration = ("loggos.facts.interval.ms", Int(at_least(100)), "15000");
         /// Committed offsets above which new ones are refused, and as many share partitions. Unless it is
-        /// set, little memory lowers it, and share partitions get 200,000.
+        /// set, their bytes must also fit the memory, and share partitions get 200,000.
         loggos_group_offsets_max: usize = ("loggos.group.offsets.max", Int(at_least(1)), "1000000").agreed();
         /// Whether small appends share the commit journal, or each flush syncs each segment.
         loggos_journal: Journal = ("loggos.journal", OneOf(Journal::NAMES), "direct").read_only();

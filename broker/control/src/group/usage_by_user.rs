@@ -1,10 +1,11 @@
 //! Counts the committed offsets or share partitions in the groups that each user has created. When the broker
-//! reaches its limit, new groups of the user with the highest count are rejected first.
+//! reaches its limit, new groups of the user who holds most are rejected first.
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
+use loggos_config::offset_usage::OffsetUsage;
 use loggos_trust::principal::Principal;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -51,95 +52,99 @@ impl fmt::Display for GroupCreator {
     }
 }
 
-/// The number of committed offsets, or of share partitions, for each user that has any. Pure.
+/// The committed offsets, or the share partitions, of each user that has any. Pure.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct UsageByUser {
-    total: usize,
-    by_user: BTreeMap<GroupCreator, usize>,
+    total: OffsetUsage,
+    by_user: BTreeMap<GroupCreator, OffsetUsage>,
 }
 
 impl UsageByUser {
-    pub const fn total(&self) -> usize {
+    pub const fn total(&self) -> OffsetUsage {
         self.total
     }
 
-    pub fn of(&self, user: &GroupCreator) -> usize {
-        self.by_user.get(user).copied().unwrap_or(0)
+    pub fn of(&self, user: &GroupCreator) -> OffsetUsage {
+        self.by_user.get(user).copied().unwrap_or_default()
     }
 
-    pub fn add(&mut self, user: &GroupCreator, count: usize) {
-        if count > 0 {
-            self.total += count;
-            *self.by_user.entry(user.clone()).or_default() += count;
+    pub fn add(&mut self, user: &GroupCreator, usage: OffsetUsage) {
+        if usage != OffsetUsage::default() {
+            self.total += usage;
+            *self.by_user.entry(user.clone()).or_default() += usage;
         }
     }
 
-    pub fn subtract(&mut self, user: &GroupCreator, count: usize) {
-        if count == 0 {
+    pub fn subtract(&mut self, user: &GroupCreator, usage: OffsetUsage) {
+        if usage == OffsetUsage::default() {
             return;
         }
 
         let held = self.by_user.get_mut(user).expect("only what was added is subtracted");
-        *held -= count;
-        if *held == 0 {
+        *held -= usage;
+        if *held == OffsetUsage::default() {
             self.by_user.remove(user);
         }
-        self.total -= count;
+        self.total -= usage;
     }
 
-    /// Adds two sets of counts, user by user.
+    /// Adds two sets of usages, user by user.
     pub fn plus(&self, other: &Self) -> Self {
         let mut sums = self.clone();
-        for (user, count) in &other.by_user {
-            sums.add(user, *count);
+        for (user, usage) in &other.by_user {
+            sums.add(user, *usage);
         }
         sums
     }
 
-    /// The user with the highest count. In a tie with `requester`, returns `requester`.
-    pub fn largest<'a>(&'a self, requester: &'a GroupCreator) -> &'a GroupCreator {
-        match self.by_user.iter().max_by_key(|(_, count)| **count) {
-            Some((user, count)) if *count > self.of(requester) => user,
-            _ => requester,
-        }
+    /// Whether no other user holds more than `user`, by this `measure`.
+    pub fn holds_most(&self, user: &GroupCreator, measure: fn(OffsetUsage) -> usize) -> bool {
+        let own = measure(self.of(user));
+        self.by_user.values().all(|usage| measure(*usage) <= own)
     }
 }
 
-/// One group's count of offsets or share partitions, which is included in a shared [`UsageByUser`] under the
-/// group's creator. Dropping this value subtracts the count again.
+/// One group's offsets or share partitions, which are included in a shared [`UsageByUser`] under the group's
+/// creator. Dropping this value subtracts them again.
 #[derive(Debug, Default)]
 pub(crate) struct GroupUsage {
     holdings: Arc<Mutex<UsageByUser>>,
     user: GroupCreator,
-    count: usize,
+    usage: OffsetUsage,
 }
 
 impl GroupUsage {
     pub fn new(holdings: &Arc<Mutex<UsageByUser>>, user: GroupCreator) -> Self {
-        Self { holdings: Arc::clone(holdings), user, count: 0 }
+        Self { holdings: Arc::clone(holdings), user, usage: OffsetUsage::default() }
     }
 
-    pub fn add(&mut self, count: usize) {
-        self.holdings.lock().add(&self.user, count);
-        self.count += count;
+    pub const fn get(&self) -> OffsetUsage {
+        self.usage
     }
 
-    pub fn subtract(&mut self, count: usize) {
-        self.holdings.lock().subtract(&self.user, count);
-        self.count -= count;
+    /// Takes the shared lock only if the usage changes, which it doesn't in most commits.
+    #[inline]
+    pub fn set(&mut self, usage: OffsetUsage) {
+        if usage != self.usage {
+            self.replace(self.user.clone(), usage);
+        }
     }
 
     pub fn set_user(&mut self, user: &GroupCreator) {
+        self.replace(user.clone(), self.usage);
+    }
+
+    fn replace(&mut self, user: GroupCreator, usage: OffsetUsage) {
         let mut holdings = self.holdings.lock();
-        holdings.subtract(&self.user, self.count);
-        holdings.add(user, self.count);
-        self.user = user.clone();
+        holdings.add(&user, usage);
+        holdings.subtract(&self.user, self.usage);
+        (self.user, self.usage) = (user, usage);
     }
 }
 
 impl Drop for GroupUsage {
     fn drop(&mut self) {
-        self.subtract(self.count);
+        self.set(OffsetUsage::default());
     }
 }
 
@@ -160,13 +165,17 @@ mod tests {
         let [shop, payroll] = ["shop", "payroll"].map(|name| GroupCreator::of(&Principal::user(name)));
         let holdings = Arc::default();
         let mut holding = GroupUsage::new(&holdings, shop.clone());
-        holding.add(5);
-        holding.subtract(2);
-        assert_eq!(holdings.lock().of(&shop), 3);
+        let usage = OffsetUsage { count: 3, bytes: 30 };
+        holding.set(usage + usage);
+        holding.set(usage);
+        assert_eq!(holdings.lock().of(&shop), usage);
 
         holding.set_user(&payroll);
-        assert_eq!(holdings.lock().of(&shop), 0);
-        assert_eq!(holdings.lock().largest(&shop), &payroll);
+        assert_eq!(holdings.lock().of(&shop), OffsetUsage::default());
+        assert_eq!(
+            [&shop, &payroll].map(|user| holdings.lock().holds_most(user, |usage| usage.count)),
+            [false, true]
+        );
 
         drop(holding);
         assert_eq!(format!("{:?}", holdings.lock()), format!("{:?}", UsageByUser::default()));

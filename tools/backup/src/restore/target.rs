@@ -1,12 +1,13 @@
 //! The new cluster: the connections to it, and whether it can take a restore.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use clap::Args;
 use loggos_client::Isolation;
 use loggos_client::admin::{Admin, ConfigOwner, LATEST};
+use loggos_config::offset_usage::OffsetUsage;
 use loggos_config::offsets_limit::excess_warning;
 use loggos_config::{BrokerConfig, TOPIC_KEYS};
 use loggos_control::features::TIER_STORE;
@@ -128,17 +129,22 @@ impl Target {
         )?)
     }
 
-    /// A warning if the brokers have no room for so many committed `offsets`. Brokers that don't report
+    /// A warning if the brokers have no room for these committed `offsets`. Brokers that don't report
     /// their limits cause none, since a restore drops no offset either way.
-    pub async fn offsets_warning(&self, offsets: usize) -> Option<String> {
-        if offsets == 0 {
+    pub async fn offsets_warning(&self, offsets: OffsetUsage) -> Option<String> {
+        if offsets.count == 0 {
             return None;
         }
 
         let inspector =
             Inspector::begin(self.admin.cluster(), FACTS_TIMEOUT, SeenCommits::default()).await.ok()?;
-        let limits = inspector.group_offsets().into_values().map(|(_, limit)| limit);
-        excess_warning(offsets, limits.reduce(usize::saturating_add)?)
+        let total = |usages: BTreeMap<BrokerId, (usize, usize)>| {
+            usages.into_values().map(|(_, limit)| limit).reduce(usize::saturating_add)
+        };
+
+        let count = total(inspector.group_offsets())?;
+        let bytes = total(inspector.group_offset_bytes()).unwrap_or(usize::MAX);
+        excess_warning(offsets, OffsetUsage { count, bytes })
     }
 
     async fn store_url(&self, broker: BrokerId) -> Result<Option<String>, RestoreError> {

@@ -7,14 +7,15 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
+use loggos_config::offset_usage::{GroupFootprint, OffsetUsage};
 use loggos_protocol::facts::{Commit, Pace};
 use loggos_protocol::ids::{TopicName, TransactionalId};
 use loggos_protocol::registry::group::{OffsetRecord, TransactionKey};
 use loggos_registry::GroupFence;
 use parking_lot::Mutex;
 
+use super::slots::OffsetSlots;
 pub use super::slots::OffsetsByPartition;
-use super::slots::{AcceptedOffset, OffsetSlots};
 use crate::group::TopicNamePartition;
 use crate::group::usage_by_user::{GroupCreator, GroupUsage};
 use crate::metadata::ClusterView;
@@ -49,7 +50,7 @@ pub struct OffsetCache {
 #[derive(Debug)]
 struct Cache {
     slots: OffsetSlots,
-    /// Counts the stored offsets towards this broker's limit of committed offsets.
+    /// Counts the slots' usage towards this broker's limit of committed offsets.
     holding: GroupUsage,
 }
 
@@ -87,15 +88,17 @@ impl std::ops::Deref for InFlightGuard {
 impl OffsetCache {
     pub(crate) fn new(
         fence: GroupFence,
+        footprint: GroupFootprint,
         offsets: OffsetsByPartition,
         topics: BTreeSet<TopicName>,
         mut holding: GroupUsage,
     ) -> Self {
-        holding.add(offsets.len());
+        let slots = OffsetSlots::new(footprint, offsets, topics);
+        holding.set(slots.usage());
         Self {
             fence,
             changing: Arc::default(),
-            cache: Mutex::new(Cache { slots: OffsetSlots::new(offsets, topics), holding }),
+            cache: Mutex::new(Cache { slots, holding }),
             in_flight: AtomicUsize::new(0),
             invalid: AtomicBool::new(false),
         }
@@ -156,6 +159,16 @@ impl OffsetCache {
         self.cache.lock().slots.stored_count()
     }
 
+    /// What the offsets count towards the broker's limit, once all queued changes are written.
+    pub(crate) fn usage(&self) -> OffsetUsage {
+        self.cache.lock().slots.usage()
+    }
+
+    /// What the new partitions among `offsets` would add to [`Self::usage`].
+    pub(crate) fn growth(&self, offsets: &OffsetList) -> OffsetUsage {
+        self.cache.lock().slots.growth(offsets)
+    }
+
     /// Removes from a commit's `offsets` those that equal the stored offsets, and so need no write. An offset
     /// stays if its stored record is older than `REFRESH_AFTER_MS`, so that the timestamp is renewed.
     pub(crate) fn drop_unchanged(&self, offsets: &mut OffsetList) {
@@ -184,21 +197,16 @@ impl OffsetCache {
         self.cache.lock().slots.has_topic_node(topic)
     }
 
-    /// Records a commit, or with `None` a deletion, that is being queued, and returns its position in the
-    /// queue. That is the position of the partition's previous change if that is still `waiting`, and
-    /// otherwise the queue's end.
+    /// As [`OffsetSlots::accept`]. From now on the change counts towards the broker's limit.
     pub(super) fn accept(
         &self,
         partition: &TopicNamePartition,
         value: Option<&OffsetRecord>,
         waiting: Range<u64>,
     ) -> u64 {
-        let mut cache = self.cache.lock();
-        let accepted = &mut cache.slots.get_or_insert(partition).accepted;
-        let previous = accepted.as_ref().map(|previous| previous.position);
-        let position = previous.filter(|previous| waiting.contains(previous)).unwrap_or(waiting.end);
-
-        *accepted = Some(AcceptedOffset { value: value.cloned(), position });
+        let Cache { slots, holding } = &mut *self.cache.lock();
+        let position = slots.accept(partition, value, waiting);
+        holding.set(slots.usage());
         position
     }
 
@@ -259,16 +267,9 @@ impl OffsetCache {
         position: u64,
         value: Option<OffsetRecord>,
     ) -> bool {
-        let Cache { slots, holding } = &mut *self.cache.lock();
+        let slots = &mut self.cache.lock().slots;
         let is_deletion = value.is_none();
-        let count_before = slots.stored_count();
         slots.written(partition, position, value);
-
-        if slots.stored_count() > count_before {
-            holding.add(1);
-        } else if slots.stored_count() < count_before {
-            holding.subtract(1);
-        }
         is_deletion && !slots.has_stored_in(&partition.0)
     }
 

@@ -37,6 +37,11 @@ impl CommitGuards {
         CommitGuard(guard)
     }
 
+    /// Whether a TxnOffsetCommit is being verified.
+    pub fn is_any_held(&self) -> bool {
+        self.guards.values().any(|guard| guard.strong_count() > 0)
+    }
+
     /// Handles a producer's transaction marker, which invalidates the producer's guards.
     pub fn cancel(&mut self, producer: ProducerId, outcome: Outcome) {
         self.guards.remove(&producer);

@@ -2,7 +2,9 @@
 //! one lookup. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
+use loggos_config::offset_usage::{GroupFootprint, OffsetUsage, metadata_bytes};
 use loggos_protocol::facts::{Commit, Pace};
 use loggos_protocol::ids::{PartitionId, TopicName};
 use loggos_protocol::registry::group::{OffsetRecord, PendingOffset};
@@ -21,28 +23,34 @@ pub(super) struct OffsetSlot {
     /// own timestamp can't tell, because a repeated commit of the same offset renews the timestamp.
     pub progress: Option<(Commit, Pace)>,
     /// The latest change that is queued but not yet written to the registry.
-    pub accepted: Option<AcceptedOffset>,
+    accepted: Option<AcceptedOffset>,
 }
 
 #[derive(Debug)]
-pub(super) struct AcceptedOffset {
+struct AcceptedOffset {
     /// `None` for a deletion.
-    pub value: Option<OffsetRecord>,
+    value: Option<OffsetRecord>,
     /// The change's position in the queue of commits.
-    pub position: u64,
+    position: u64,
 }
 
 /// A group's slots, by topic partition.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct OffsetSlots {
     topics: BTreeMap<TopicName, TopicSlots>,
     stored_count: usize,
+    footprint: GroupFootprint,
+    /// What the offsets will take once all queued changes are written. Counting only the stored offsets would
+    /// let a whole queue of commits pass the broker's limit.
+    usage: OffsetUsage,
 }
 
 #[derive(Debug, Default)]
 struct TopicSlots {
     /// Whether the registry has the parent of the znodes with this topic's offsets.
     has_node: bool,
+    /// How many of the slots count towards the group's usage.
+    counted: usize,
     /// Boxed, because a node of the map has room for eleven slots, and many groups use few.
     slots: BTreeMap<PartitionId, Box<OffsetSlot>>,
 }
@@ -52,6 +60,12 @@ impl OffsetSlot {
     pub fn pending(&self) -> impl Iterator<Item = &PendingOffset> {
         let accepted = self.accepted.iter().flat_map(|accepted| &accepted.value);
         self.stored.iter().chain(accepted).flat_map(OffsetRecord::pending)
+    }
+
+    /// The record that the partition will have once all queued changes are written.
+    #[inline]
+    fn latest(&self) -> Option<&OffsetRecord> {
+        self.accepted.as_ref().map_or(&self.stored, |accepted| &accepted.value).as_ref()
     }
 
     fn store(&mut self, new: OffsetRecord) {
@@ -68,19 +82,99 @@ impl OffsetSlot {
 
 impl OffsetSlots {
     /// The slots of a group whose registry nodes have these `offsets` below these `topics`.
-    pub fn new(offsets: OffsetsByPartition, topics: BTreeSet<TopicName>) -> Self {
-        let with_node = |topic| (topic, TopicSlots { has_node: true, slots: BTreeMap::new() });
+    pub fn new(footprint: GroupFootprint, offsets: OffsetsByPartition, topics: BTreeSet<TopicName>) -> Self {
+        let with_node = |topic| (topic, TopicSlots { has_node: true, ..TopicSlots::default() });
         let topics = topics.into_iter().map(with_node).collect();
 
-        let mut slots = Self { topics, stored_count: offsets.len() };
+        let mut slots =
+            Self { topics, stored_count: offsets.len(), footprint, usage: OffsetUsage::default() };
         for (partition, record) in offsets {
+            let metadata = metadata_bytes(&record);
             slots.get_or_insert(&partition).stored = Some(record);
+            slots.count(&partition.0, metadata);
         }
         slots
     }
 
     pub const fn stored_count(&self) -> usize {
         self.stored_count
+    }
+
+    pub const fn usage(&self) -> OffsetUsage {
+        self.usage
+    }
+
+    /// What a commit of `offsets` adds to the usage with its new partitions. The others are left out even if
+    /// their metadata grows, because an existing offset must always be able to advance.
+    pub fn growth(&self, offsets: &[(TopicNamePartition, OffsetRecord)]) -> OffsetUsage {
+        let mut growth = OffsetUsage::default();
+        let mut previous_topic = None;
+        for ((name, _), record) in offsets.iter().filter(|(partition, _)| self.latest(partition).is_none()) {
+            if self.usage.count + growth.count == 0 {
+                growth += self.footprint.group();
+            }
+            if previous_topic != Some(name) && self.topics.get(name).is_none_or(|topic| topic.counted == 0) {
+                growth += self.footprint.topic(name.as_str());
+            }
+            growth += self.footprint.offset(name.as_str(), metadata_bytes(record));
+            previous_topic = Some(name);
+        }
+        growth
+    }
+
+    /// Notes a commit, or with `None` a deletion, that is being queued, and returns its position in the
+    /// queue. That is the position of the partition's previous change if that is still `waiting`, and
+    /// otherwise the queue's end.
+    pub fn accept(
+        &mut self,
+        partition: &TopicNamePartition,
+        value: Option<&OffsetRecord>,
+        waiting: Range<u64>,
+    ) -> u64 {
+        let slot = self.get_or_insert(partition);
+        let (before, after) = (slot.latest().map(metadata_bytes), value.map(metadata_bytes));
+        let previous = slot.accepted.as_ref().map(|previous| previous.position);
+        let position = previous.filter(|previous| waiting.contains(previous)).unwrap_or(waiting.end);
+        slot.accepted = Some(AcceptedOffset { value: value.cloned(), position });
+
+        if before != after {
+            if let Some(metadata) = before {
+                self.uncount(&partition.0, metadata);
+            }
+            if let Some(metadata) = after {
+                self.count(&partition.0, metadata);
+            }
+        }
+        position
+    }
+
+    /// Adds an offset with so many bytes of `metadata` to the usage, with the parents that it is the first
+    /// to need.
+    fn count(&mut self, name: &TopicName, metadata: usize) {
+        let topic = self.topics.get_mut(name).expect("the offset has a slot");
+        if self.usage.count == 0 {
+            self.usage += self.footprint.group();
+        }
+        if topic.counted == 0 {
+            self.usage += self.footprint.topic(name.as_str());
+        }
+
+        topic.counted += 1;
+        self.usage += self.footprint.offset(name.as_str(), metadata);
+    }
+
+    /// Undoes [`Self::count`].
+    fn uncount(&mut self, name: &TopicName, metadata: usize) {
+        let topic = self.topics.get_mut(name).expect("the offset has a slot");
+        topic.counted -= 1;
+        self.usage -= self.footprint.offset(name.as_str(), metadata);
+
+        if topic.counted == 0 {
+            self.usage -= self.footprint.topic(name.as_str());
+        }
+        if self.usage.count == 0 {
+            self.usage -= self.footprint.group();
+        }
     }
 
     /// All slots, in the order of their partitions.
@@ -95,7 +189,7 @@ impl OffsetSlots {
         Some(self.topics.get(topic)?.slots.get(partition)?)
     }
 
-    pub fn get_or_insert(&mut self, (topic, partition): &TopicNamePartition) -> &mut OffsetSlot {
+    fn get_or_insert(&mut self, (topic, partition): &TopicNamePartition) -> &mut OffsetSlot {
         self.topics.entry(topic.clone()).or_default().slots.entry(*partition).or_default()
     }
 
@@ -107,8 +201,7 @@ impl OffsetSlots {
     /// The record that a partition will have once all queued changes are written.
     #[inline]
     pub fn latest(&self, partition: &TopicNamePartition) -> Option<&OffsetRecord> {
-        let slot = self.get(partition)?;
-        slot.accepted.as_ref().map_or(&slot.stored, |accepted| &accepted.value).as_ref()
+        self.get(partition)?.latest()
     }
 
     pub fn has_topic_node(&self, topic: &TopicName) -> bool {
@@ -166,7 +259,8 @@ impl OffsetSlots {
 mod tests {
     use std::collections::VecDeque;
 
-    use loggos_protocol::ids::{LeaderEpoch, Offset, Timestamp, TopicId};
+    use loggos_config::offset_usage::OffsetTally;
+    use loggos_protocol::ids::{GroupId, LeaderEpoch, Offset, Timestamp, TopicId};
     use proptest::prelude::*;
 
     use super::*;
@@ -175,7 +269,7 @@ mod tests {
         OffsetRecord::new(
             TopicId::NONE,
             (Offset::new(offset), LeaderEpoch::NONE),
-            String::new(),
+            "m".repeat(offset as usize),
             Timestamp::NONE,
         )
     }
@@ -199,14 +293,23 @@ mod tests {
         fn slots_follow_the_queue_and_the_registry_and_leave_nothing_behind(
             steps in prop::collection::vec(prop::option::of(any_change()), 0..40),
         ) {
-            let mut slots = OffsetSlots::default();
+            let group = GroupId::new("g");
+            let mut slots = OffsetSlots::new(GroupFootprint::new(&group), OffsetsByPartition::new(), BTreeSet::new());
             let (mut stored, mut latest) = (OffsetsByPartition::new(), OffsetsByPartition::new());
             let mut queue = VecDeque::new();
 
             for (position, step) in (0..).zip(steps.into_iter().chain(vec![None; 40])) {
                 if let Some((partition, value)) = step {
+                    let commit = Vec::from_iter(value.clone().map(|record| (partition.clone(), record)));
+                    let (before, growth) = (slots.usage(), slots.growth(&commit));
+                    slots.accept(&partition, value.as_ref(), position..position);
+                    if latest.contains_key(&partition) {
+                        prop_assert_eq!(growth, OffsetUsage::default());
+                    } else {
+                        prop_assert_eq!(slots.usage(), before + growth);
+                    }
+
                     apply(&mut latest, &partition, &value);
-                    slots.get_or_insert(&partition).accepted = Some(AcceptedOffset { value: value.clone(), position });
                     queue.push_back((partition, position, value));
                 } else if let Some((partition, position, value)) = queue.pop_front() {
                     apply(&mut stored, &partition, &value);
@@ -222,6 +325,11 @@ mod tests {
                 };
                 prop_assert_eq!((&found(OffsetSlots::stored), &found(OffsetSlots::latest)), (&stored, &latest));
                 prop_assert_eq!(slots.stored_count(), stored.len());
+
+                let mut tally = OffsetTally::default();
+                latest.iter().for_each(|((topic, _), record)| tally.add(&group, topic, record));
+                let reloaded = OffsetSlots::new(GroupFootprint::new(&group), latest.clone(), BTreeSet::new());
+                prop_assert_eq!([slots.usage(), reloaded.usage()], [tally.usage(); 2]);
             }
 
             prop_assert_eq!(slots.iter().count(), stored.len());

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use loggos_config::offset_usage::OffsetUsage;
 use loggos_protocol::ids::{Generation, GroupId, Offset, PartitionId, Timestamp, TopicName};
 
 use crate::deadlines::Deadlines;
@@ -27,8 +28,8 @@ pub(super) struct UnloadedGroup {
     /// over.
     pub session: u64,
     pub connection: u64,
-    /// The number of the group's committed offsets, or of its share partitions.
-    pub offsets: usize,
+    /// What the group's committed offsets, or its share partitions, count towards the broker's limit.
+    pub usage: OffsetUsage,
     pub topics: Box<[(TopicName, TopicCommits)]>,
 }
 
@@ -59,12 +60,15 @@ pub(super) struct EmptyGroupIndex {
     by_last_use: Deadlines<GroupId, Timestamp>,
     /// Whether this broker has read every group that it coordinates since the set of brokers last changed.
     pub is_complete: bool,
+    /// What the broker has admitted since it began to read its groups.
+    pub offsets_admitted_early: OffsetUsage,
+    pub shares_admitted_early: OffsetUsage,
     unloaded: BTreeMap<GroupId, Box<UnloadedGroup>>,
     by_retention: BTreeSet<(Timestamp, GroupId)>,
     /// For each topic, how many of the groups in `unloaded` have offsets or share partitions in it.
     topics: BTreeMap<TopicName, usize>,
-    /// The numbers of committed offsets and of share partitions in the groups of `unloaded`, by the user who
-    /// created each group.
+    /// The committed offsets and the share partitions in the groups of `unloaded`, by the user who created
+    /// each group.
     pub offsets: UsageByUser,
     pub share_partitions: UsageByUser,
     /// The ids of the share groups among the groups in `unloaded`.
@@ -74,6 +78,16 @@ pub(super) struct EmptyGroupIndex {
 impl EmptyGroupIndex {
     fn holdings_of(&mut self, kind: Kind) -> &mut UsageByUser {
         if kind == Kind::Share { &mut self.share_partitions } else { &mut self.offsets }
+    }
+
+    /// Notes that the broker must read its groups again. An attempt that repeats an unfinished one gets no
+    /// new reserve for early admissions.
+    pub fn begin_count(&mut self) {
+        if self.is_complete {
+            self.offsets_admitted_early = OffsetUsage::default();
+            self.shares_admitted_early = OffsetUsage::default();
+        }
+        self.is_complete = false;
     }
 
     pub fn get(&self, id: &GroupId) -> Option<&UnloadedGroup> {
@@ -104,7 +118,7 @@ impl EmptyGroupIndex {
             *entry.or_default() += 1;
         }
 
-        self.holdings_of(summary.kind).add(&summary.creator, summary.offsets);
+        self.holdings_of(summary.kind).add(&summary.creator, summary.usage);
         if summary.kind == Kind::Share {
             self.share_groups.insert(id.clone());
         }
@@ -128,7 +142,7 @@ impl EmptyGroupIndex {
             }
         }
 
-        self.holdings_of(summary.kind).subtract(&summary.creator, summary.offsets);
+        self.holdings_of(summary.kind).subtract(&summary.creator, summary.usage);
         self.share_groups.remove(id);
         if let Some(since) = summary.retained_since() {
             self.by_retention.remove(&(since, id.clone()));
@@ -173,7 +187,7 @@ mod tests {
             version: 0,
             session: 0,
             connection: 0,
-            offsets: times.len(),
+            usage: OffsetUsage { count: times.len(), bytes: 0 },
             topics: [(topic.into(), commits.collect())].into(),
         };
         inventory.insert(&id.into(), summary);
@@ -200,7 +214,7 @@ mod tests {
         let mut inventory = inventory();
         inventory.remove(&"b".into());
         assert_eq!(
-            (inventory.offsets.total(), inventory.readers(&["u".into()].into())),
+            (inventory.offsets.total().count, inventory.readers(&["u".into()].into())),
             (2, vec!["queue".into()])
         );
         ["a", "queue"].into_iter().for_each(|id| inventory.remove(&id.into()));

@@ -116,7 +116,7 @@ impl GroupCoordinator {
         if group.machine.is_empty() {
             group.outsiders.note_commit(&connection, Instant::now());
         }
-        self.check_room_for_offsets(id, &group, &offsets)?;
+        let reserved = self.reserve_offsets(id, &group, &offsets)?;
 
         let mut changes = Vec::with_capacity(offsets.len());
         for (partition, offset) in offsets {
@@ -130,6 +130,7 @@ impl GroupCoordinator {
             changes.push((partition, Some(OffsetRecord::with_pending(latest, pending))));
         }
 
+        drop(reserved);
         let written = self.committer.submit(id, &group.committed, changes.into_iter())?;
         group.guards.accepted(key.producer, connection);
         drop(group);

@@ -1,4 +1,4 @@
-//! Counts and selects this broker's share groups, from memory.
+//! Selects this broker's share groups, from memory.
 
 use std::collections::BTreeSet;
 
@@ -11,13 +11,6 @@ use crate::group::machine::GroupStateMachine;
 use crate::group::record::Kind;
 
 impl GroupCoordinator {
-    /// The number of share partitions in this broker's groups. Share partitions have a limit separate from
-    /// that of committed offsets, so that share groups can't keep consumer groups from committing.
-    pub fn share_partition_count(&self) -> usize {
-        let inventory = self.inventory.lock();
-        inventory.share_partitions.total() + self.loaded_shares.lock().total()
-    }
-
     /// The ids of all share groups that this broker coordinates. May include other groups too: those that are
     /// locked right now or not loaded yet, so that their type is unknown.
     #[boxed]
@@ -49,7 +42,7 @@ impl GroupCoordinator {
     /// The share groups in memory whose assignment depends on the partitions' backlogs. In such a group, an
     /// idle member may be given an extra partition that has records waiting.
     pub fn lending_share_groups(&self) -> Vec<GroupId> {
-        if self.loaded_shares.lock().total() == 0 {
+        if self.loaded_shares.lock().total().count == 0 {
             return Vec::new();
         }
         self.select_loaded(

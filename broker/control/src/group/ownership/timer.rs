@@ -23,7 +23,8 @@ loggos_metrics::declare! {
         "Committed offsets of the groups that this broker coordinates";
     SHARE_PARTITIONS: Gauge(Count) = "loggos_share_partitions",
         "Share partitions of the groups that this broker coordinates";
-    GROUP_OFFSETS_MAX: Gauge(Count) = "loggos_group_offsets_max", "This broker's share of loggos.group.offsets.max";
+    GROUP_OFFSETS_MAX: Gauge(Count) = "loggos_group_offsets_max",
+        "This broker's limit of committed offsets, at their present average size";
     SHARE_PARTITIONS_MAX: Gauge(Count) = "loggos_share_partitions_max", "This broker's limit of share partitions";
     GROUPS: Gauge(Count) = "loggos_groups", "Consumer groups that this broker coordinates";
     GROUPS_LOADED: Gauge(Count) = "loggos_groups_loaded", "Consumer groups that this broker holds whole in memory";
@@ -37,6 +38,9 @@ pub(super) const RETRY_BACKOFF: Duration = Duration::from_millis(200);
 /// preserves the list of its recently departed members, which isn't stored anywhere else.
 const FEW_GROUPS: usize = 256;
 const KEEP_LOADED: Duration = Duration::from_secs(3600);
+/// A loaded group takes about 7 kB, which the limit of offsets doesn't count. So recently used empty groups
+/// stay loaded only while the broker has this much memory for each loaded group.
+const MEMORY_PER_LOADED_GROUP: u64 = 64 << 10;
 
 /// A warning is logged once a rebalance has waited this long for a member. A shorter wait is normal, since
 /// members learn of a rebalance only with their next heartbeat, every 3 s by default.
@@ -81,13 +85,14 @@ impl GroupCoordinator {
     }
 
     pub(super) fn set_gauges(&self) {
-        let (offsets, limit) = self.offset_usage();
+        let limits = self.limits();
+        let (offsets, shares) = (self.offset_usage(), self.share_partition_usage());
         let loaded = self.slots.lock().len();
 
-        GROUP_OFFSETS.set(offsets as f64);
-        SHARE_PARTITIONS.set(self.share_partition_count() as f64);
-        GROUP_OFFSETS_MAX.set(limit as f64);
-        SHARE_PARTITIONS_MAX.set(self.limits().share_partitions as f64);
+        GROUP_OFFSETS.set(offsets.count as f64);
+        SHARE_PARTITIONS.set(shares.count as f64);
+        GROUP_OFFSETS_MAX.set(offsets.capacity(limits.offsets) as f64);
+        SHARE_PARTITIONS_MAX.set(shares.capacity(limits.share_partitions) as f64);
         GROUPS.set((loaded + self.inventory.lock().ids().len()) as f64);
         GROUPS_LOADED.set(loaded as f64);
     }
@@ -130,13 +135,26 @@ impl GroupCoordinator {
         // memory.
         let is_kept = group.nodes.exist() && self.slots.lock().len() <= FEW_GROUPS;
         let in_use_until = group.in_use_until;
-        if in_use_until > now {
+        if in_use_until > now && !self.must_make_room(id, group) {
             return NextVisit::Wait(Some(in_use_until - now));
         }
         if is_kept && in_use_until + KEEP_LOADED > now {
             return NextVisit::Wait(Some(in_use_until + KEEP_LOADED - now));
         }
         NextVisit::Wait(self.release(id, &mut guard))
+    }
+
+    /// Whether so many groups are loaded that this empty group is dropped although it was used recently. Its
+    /// next request loads it again, as after a failover.
+    fn must_make_room(&self, id: &GroupId, group: &Group) -> bool {
+        let memory = self.memory.lock().broker;
+        let loaded = self.slots.lock().len() as u64;
+        if memory.is_none_or(|bytes| loaded <= bytes / MEMORY_PER_LOADED_GROUP) {
+            return false;
+        }
+
+        // Dropping the group would fail a transactional commit, or hide a standalone consumer from a pause.
+        !group.guards.is_any_held() && self.metadata.view().group_paused_until(id, clock::now).is_none()
     }
 
     /// Loads the group if necessary, and lets it handle any deadline that has passed. After a failure,
@@ -209,7 +227,7 @@ fn lacks_shares(group: &Group) -> bool {
 
 fn summarize(group: &Group) -> Option<UnloadedGroup> {
     let mut topics = BTreeMap::<TopicName, Vec<_>>::new();
-    let mut offsets = group.committed.len();
+    let mut usage = group.committed.usage();
     group.committed.for_each(|(topic, partition), record| {
         let commits = topics.entry(topic.clone()).or_default();
         if record.is_committed() {
@@ -217,9 +235,11 @@ fn summarize(group: &Group) -> Option<UnloadedGroup> {
         }
     });
 
-    for (topic, partitions) in group.shares.iter().flat_map(|shares| shares.counts()) {
-        topics.entry(topic.clone()).or_default();
-        offsets += partitions;
+    if let Some(shares) = &group.shares {
+        usage += shares.holding.get();
+        for topic in shares.topic_names() {
+            topics.entry(topic.clone()).or_default();
+        }
     }
 
     let topics = Vec::from_iter(topics.into_iter().map(|(topic, commits)| (topic, commits[..].into())));
@@ -232,7 +252,7 @@ fn summarize(group: &Group) -> Option<UnloadedGroup> {
         version: group.nodes.fence().version()?,
         session: group.session,
         connection: group.connection,
-        offsets,
+        usage,
         topics: topics.into(),
     })
 }

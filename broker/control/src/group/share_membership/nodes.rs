@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use loggos_config::offset_usage::{GroupFootprint, OffsetUsage};
 use loggos_protocol::ids::{GroupId, PartitionId, TopicId, TopicName};
 use loggos_protocol::registry::path;
 use loggos_protocol::registry::record::Record;
@@ -101,17 +102,34 @@ impl ShareNodes {
             let partitions: BTreeSet<PartitionId> =
                 names.iter().filter_map(|name| name.parse().ok()).map(PartitionId::new).collect();
 
-            nodes.holding.add(partitions.len());
             nodes.topics.insert(id, ShareTopic { node, record, partitions });
         }
+
+        nodes.recount();
         Ok(nodes)
     }
 
-    /// Each topic that the group uses, with its number of share partition znodes. A deleted topic is listed
-    /// with 0.
-    pub(crate) fn counts(&self) -> impl Iterator<Item = (&TopicName, usize)> {
-        let existing = self.topics.values().map(|known| (&known.record.topic, known.partitions.len()));
-        existing.chain(self.deleted.iter().map(|name| (name, 0)))
+    /// Each topic that the group uses, deleted ones included.
+    pub(crate) fn topic_names(&self) -> impl Iterator<Item = &TopicName> {
+        self.topics.values().map(|known| &known.record.topic).chain(&self.deleted)
+    }
+
+    /// What the `new` znodes would add to the group's usage.
+    pub(super) fn growth(&self, new: &NewNodes) -> OffsetUsage {
+        let mut growth = self.usage_with(new);
+        growth -= self.usage_with(&NewNodes::new());
+        growth
+    }
+
+    fn usage_with(&self, new: &NewNodes) -> OffsetUsage {
+        let topics = BTreeSet::from_iter(self.topics.keys().chain(new.keys().map(|(topic, _)| topic)));
+        let existing: usize = self.topics.values().map(|known| known.partitions.len()).sum();
+        GroupFootprint::new(&self.group).share_group(topics.len(), existing + new.len())
+    }
+
+    fn recount(&mut self) {
+        let usage = self.usage_with(&NewNodes::new());
+        self.holding.set(usage);
     }
 
     /// The path of a partition's node, if it has one.
@@ -171,8 +189,7 @@ impl ShareNodes {
     /// The znodes to create for partitions that were added to the group's topics, or belong to a recreated
     /// topic. Each gets the value `at_zero`, the encoded state that starts at offset 0.
     pub(super) fn gained(&self, topics: &AssignableTopics, at_zero: &[u8]) -> NewNodes {
-        let mut gained =
-            self.missing(&self.counts().map(|(name, _)| name.clone()).collect(), topics, true, at_zero);
+        let mut gained = self.missing(&self.topic_names().cloned().collect(), topics, true, at_zero);
         // Keep only the new partitions. `missing` gives an empty value to the partitions that existed before
         // the group began to use the topic.
         gained.retain(|_, value| !value.is_empty());
@@ -239,10 +256,10 @@ impl ShareNodes {
                 ShareTopic { node, record, partitions: BTreeSet::new() }
             });
             known.partitions.insert(partition);
-            self.holding.add(1);
             ops.push(Op::create(path::share_partition(&self.group, &known.node, partition), value));
         }
 
+        self.recount();
         store.write_fenced(claimed, &ops).await
     }
 
@@ -254,7 +271,7 @@ impl ShareNodes {
         topic: TopicId,
     ) -> Result<bool, RegistryError> {
         let Some(known) = self.topics.remove(&topic) else { return Ok(false) };
-        self.holding.subtract(known.partitions.len());
+        self.recount();
         store.delete_subtree(claimed, &path::share_topic(&self.group, &known.node)).await?;
         Ok(true)
     }

@@ -84,7 +84,7 @@ impl GroupCoordinator {
             _ => Ok(()),
         };
         if admitted.is_ok() {
-            admitted = self.reserve_shares(&group, &missing);
+            admitted = self.reserve_shares(&group, &nodes, &missing);
         }
         if let Err(rejection) = admitted {
             group.shares = Some(nodes);
@@ -163,7 +163,7 @@ impl GroupCoordinator {
         };
 
         self.log_share_starts(id, OffsetChangeCause::Expiry, |_| true).await;
-        let names = Vec::from_iter(nodes.counts().map(|(name, _)| name.clone()));
+        let names = Vec::from_iter(nodes.topic_names().cloned());
         if let Some(tombstone) = ShareGroupTombstone::new(names, &states, &topics) {
             let parent = self.store.session().create_if_absent(path::EXPIRED_SHARE_GROUPS, b"").await;
             parent.map_err(|error| failed(&group, &error))?;
@@ -178,7 +178,7 @@ impl GroupCoordinator {
     /// many.
     #[boxed]
     pub async fn prune_share_tombstones(&self) -> Result<(), RegistryError> {
-        tombstone::prune(self.store.session(), TOMBSTONES_MAX.min(self.offset_usage().1)).await
+        tombstone::prune(self.store.session(), TOMBSTONES_MAX.min(self.limits().share_partitions.count)).await
     }
 
     /// Sets start offsets of a share group that is empty or paused, and creates the group if necessary. Where
@@ -211,7 +211,7 @@ impl GroupCoordinator {
             }
         }
 
-        if let Err(rejection) = self.reserve_shares(&group, &missing) {
+        if let Err(rejection) = self.reserve_shares(&group, &nodes, &missing) {
             group.shares = Some(nodes);
             return Err(rejection);
         }
@@ -299,7 +299,7 @@ impl GroupCoordinator {
         let mut missing =
             nodes.missing(&state_of(group).subscribed_topics(), &topics, is_awaited, &at_zero());
         missing.append(&mut nodes.gained(&topics, &at_zero()));
-        let capacity = self.reserve_shares(group, &missing);
+        let capacity = self.reserve_shares(group, &nodes, &missing);
         let was_blocked = std::mem::replace(&mut nodes.is_blocked, capacity.is_err());
         match capacity {
             Ok(()) => {
@@ -345,7 +345,7 @@ impl GroupCoordinator {
             ShareGroupTombstone::from_bytes(&tombstone.data).map_err(|error| failed(group, &error.into()))?;
         let mut missing = tombstone.nodes(topics);
         missing.retain(|partition, _| nodes.path(*partition).is_none());
-        self.reserve_shares(group, &missing)?;
+        self.reserve_shares(group, &nodes, &missing)?;
         self.create_nodes(group, &mut nodes, missing, topics).await?;
 
         let ops = [Op::Delete { path, version: None }];
@@ -391,12 +391,17 @@ impl GroupCoordinator {
 
     /// Checks that the `missing` share partitions fit into this broker's limit. Nothing is set aside: they
     /// count towards the limit only once their znodes are created.
-    fn reserve_shares(&self, group: &Group, missing: &NewNodes) -> Result<(), GroupRejection> {
+    fn reserve_shares(
+        &self,
+        group: &Group,
+        nodes: &ShareNodes,
+        missing: &NewNodes,
+    ) -> Result<(), GroupRejection> {
         if missing.is_empty() {
             return Ok(());
         }
 
-        self.check_room_for_shares(&group.head.creator, missing.len()).map_err(|code| {
+        self.check_room_for_shares(&group.head.creator, nodes.growth(missing)).map_err(|code| {
             let message = match code {
                 ErrorCode::GROUP_MAX_SIZE_REACHED => format!(
                     "{} more share partitions would exceed loggos.group.offsets.max; raise it, or delete unused groups.",

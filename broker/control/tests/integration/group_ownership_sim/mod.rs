@@ -8,10 +8,12 @@
 //! | `registry` | a tree of nodes, and sessions that may lose responses |
 //! | `world` | the brokers, the faults and the invariants |
 //! | `member` | the clients |
+//! | `flood` | new groups of several shapes at the default limit of offsets, across restarts |
 //! | `large_member` | a crash at every write of a member that takes several nodes |
 //!
 //! `LOGGOS_SEEDS` sets the number of seeds, and `LOGGOS_SEED` replays one.
 
+mod flood;
 mod large_member;
 mod member;
 mod registry;

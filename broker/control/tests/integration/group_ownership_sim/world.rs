@@ -55,7 +55,7 @@ pub struct World {
 }
 
 /// A view in which `live` is the only broker.
-fn view(live: usize) -> Arc<ClusterView> {
+pub fn view(live: usize) -> Arc<ClusterView> {
     let (host, replication, endpoints, features, held) = Default::default();
     let broker = BrokerView {
         host,
