@@ -6,8 +6,11 @@
 //! unreachable, librdkafka looks up the new coordinator.
 //!
 //! A broker that has left and neither answers nor refuses connections, such as a paused machine, is *silent*.
-//! A silent broker is listed with port 0, because a changed address makes librdkafka give up its requests in
-//! flight to that broker.
+//! A silent broker is listed twice: with port 0, and then with its real port. librdkafka applies the entries
+//! in order, before it handles any other response, and a changed address makes it give up its requests in
+//! flight to that broker. The second entry ensures that no client keeps the false address. A transactional
+//! producer would copy that address once the broker is its coordinator again, and never correct the copy,
+//! because librdkafka ignores the address that FindCoordinator gives for a transactional id.
 //!
 //! A consumer with a rack id gets only the silent ones of the departed brokers. Such a consumer can keep
 //! fetching from a dead follower for as long as Metadata lists that broker, because of a race in librdkafka

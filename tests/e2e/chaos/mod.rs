@@ -30,6 +30,8 @@ mod schedule;
 #[cfg(feature = "librdkafka-tests")]
 mod share_consumers;
 #[cfg(feature = "librdkafka-tests")]
+mod short_pauses;
+#[cfg(feature = "librdkafka-tests")]
 mod transactional_copy;
 #[cfg(feature = "librdkafka-tests")]
 mod transient_topics;

@@ -25,10 +25,10 @@ fn client(server: &Server, software: &str) -> Client {
     client
 }
 
-fn port_of_11(client: &mut Client) -> Option<i32> {
+fn ports_of_11(client: &mut Client) -> Vec<i32> {
     let topic = metadata_request::MetadataRequestTopic::default().with_name(Some(name("stays")));
     let response = client.call(9, &MetadataRequest::default().with_topics(Some(vec![topic])));
-    response.brokers.iter().find(|broker| broker.node_id.0 == 11).map(|broker| broker.port)
+    response.brokers.iter().filter(|broker| broker.node_id.0 == 11).map(|broker| broker.port).collect()
 }
 
 #[test]
@@ -62,9 +62,11 @@ fn librdkafka_moves_to_the_new_leader_without_its_own_timeouts() {
     let [mut stale, mut refreshed, mut java, mut other] =
         ["librdkafka", "librdkafka", "apache-kafka-java", "kafka-python"]
             .map(|software| client(survivor, software));
+    let port = i32::from(sleeper.addresses().kafka.port());
     sleeper.pause();
     send("moves");
-    eventually("the paused broker is silent", || port_of_11(&mut refreshed) == Some(0));
+    eventually("the paused broker is silent", || ports_of_11(&mut refreshed).contains(&0));
+    assert_eq!(ports_of_11(&mut refreshed), [0, port], "no client is left with a false address");
     eventually("the record in flight reaches the new leader", || {
         send("stays");
         sent += 1;
@@ -78,8 +80,8 @@ fn librdkafka_moves_to_the_new_leader_without_its_own_timeouts() {
     written(&mut client(survivor, "librdkafka"), "stays", -1);
     written(&mut java, "stays", -1);
     written(&mut other, "stays", -1);
-    port_of_11(&mut refreshed);
+    ports_of_11(&mut refreshed);
     written(&mut refreshed, "stays", -1);
     sleeper.resume();
-    eventually("it has its port again", || port_of_11(&mut refreshed).is_some_and(|port| port > 0));
+    eventually("it is listed once again", || ports_of_11(&mut refreshed) == [port]);
 }

@@ -172,6 +172,7 @@ pub const CHAOS: &[Entry] = &[
     round("transactions", 4, 150, "a_transactional_copy_is_exact_under_faults", FAULTS),
     round("compacted-transactions", 3, 150, "a_transactional_copy_is_exact_on_compacted_topics", FAULTS),
     round("groups", 4, 120, "groups_of_every_kind_lose_nothing", &[("LOGGOS_GROUP_CHAOS_SECONDS", "40")]),
+    round("short-pauses", 2, 120, "chaos::short_pauses::", &[]),
     round("kills", 1, 120, "chaos::kill_under_load::", &[]),
     round("power-cuts", 2, 180, "chaos::power_cut_", &[]),
     round("journal-bypass", 1, 90, "chaos::journal_bypass_as_root::", &[]),

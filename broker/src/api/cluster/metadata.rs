@@ -163,9 +163,14 @@ pub(crate) async fn handle(context: &RequestContext, request: MetadataRequest) -
         if context.connection.is_rack_consumer.load(Ordering::Relaxed) {
             departed.retain(|(_, _, is_silent)| *is_silent);
         }
-        brokers.extend(departed.iter().filter_map(|(id, broker, is_silent)| {
-            listed(*id, broker).map(|listed| if *is_silent { listed.with_port(0) } else { listed })
-        }));
+        for (id, broker, is_silent) in &departed {
+            let Some(entry) = listed(*id, broker) else { continue };
+            // A silent broker has two entries, and the true address must be last; see `departed_brokers`.
+            if *is_silent {
+                brokers.push(entry.clone().with_port(0));
+            }
+            brokers.push(entry);
+        }
     }
 
     let mut response = MetadataResponse::default()
