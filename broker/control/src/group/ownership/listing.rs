@@ -17,6 +17,9 @@ use crate::group::record::Kind;
 /// How many groups without members are included in the periodic measurement of consumer lag. The most
 /// recently used are chosen.
 const SAMPLED_EMPTY_MAX: usize = 1000;
+/// Measuring the lag of an offset takes about 1.5 kB, which the limit of offsets doesn't count. So the empty
+/// groups get one sampled offset for each so many bytes of the broker's memory.
+const MEMORY_PER_SAMPLED_OFFSET: u64 = 16 << 10;
 /// The most empty streams groups that are included in the periodic measurement of consumer lag although they
 /// aren't in memory. Each measurement must load such a group from the registry.
 const SAMPLED_STREAMS_MAX: usize = 32;
@@ -113,14 +116,30 @@ impl GroupCoordinator {
             *self.listed.lock() = (Instant::now(), others);
         }
 
+        let mut room = self.memory.lock().broker.map_or(u64::MAX, |bytes| bytes / MEMORY_PER_SAMPLED_OFFSET);
         let mut ids = BTreeSet::from_iter(self.listed.lock().1.iter().cloned());
-        ids.extend(self.slots.lock().keys().cloned());
+        let slots = self.slots.lock();
+        ids.extend(slots.keys().cloned());
         let inventory = self.inventory.lock();
         ids.retain(|id| inventory.get(id).is_none());
 
-        let recent = inventory.most_recently_used().take(SAMPLED_EMPTY_MAX).cloned();
-        let (streams, others): (Vec<GroupId>, Vec<GroupId>) =
-            recent.partition(|id| inventory.get(id).is_some_and(|summary| summary.kind == Kind::Streams));
+        let offsets_of = |id: &GroupId| match inventory.get(id) {
+            Some(summary) => (summary.kind != Kind::Share).then_some(summary.usage.count),
+            None => slots.get(id)?.try_lock().ok()?.as_ref().map(|group| group.committed.len()),
+        };
+        let mut recent = Vec::new();
+        for id in inventory.most_recently_used().take(SAMPLED_EMPTY_MAX) {
+            if let Some(rest) = room.checked_sub(offsets_of(id).unwrap_or(0) as u64) {
+                room = rest;
+                recent.push(id.clone());
+            } else {
+                ids.remove(id);
+            }
+        }
+
+        let (streams, others): (Vec<GroupId>, Vec<GroupId>) = recent
+            .into_iter()
+            .partition(|id| inventory.get(id).is_some_and(|summary| summary.kind == Kind::Streams));
         ids.extend(streams.into_iter().take(SAMPLED_STREAMS_MAX).chain(others));
         Ok(ids.into_iter().filter(|id| self.coordinates(id)).collect())
     }
