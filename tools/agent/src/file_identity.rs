@@ -123,6 +123,12 @@ pub trait FileContents {
     fn close(&mut self, id: FileId);
 }
 
+/// Whether the disk has failed a read. That says nothing about the file or its contents, and may pass.
+pub fn is_read_error(error: &io::Error) -> bool {
+    use io::ErrorKind::{InvalidData, NotADirectory, NotFound, PermissionDenied};
+    !matches!(error.kind(), NotFound | NotADirectory | PermissionDenied | InvalidData)
+}
+
 /// A file system, in which files can also be looked for.
 pub trait Disk: FileContents {
     /// The regular file at a path, following links.

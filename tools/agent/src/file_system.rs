@@ -273,7 +273,11 @@ fn fill(
     Ok(done)
 }
 
+/// Marks a decompressor's own error. That of a read which the disk has failed stays as it is.
 fn corrupt(error: io::Error) -> io::Error {
+    if error.raw_os_error().is_some() {
+        return error;
+    }
     io::Error::new(io::ErrorKind::InvalidData, format!("it can't be decompressed: {error}"))
 }
 

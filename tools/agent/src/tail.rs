@@ -12,7 +12,7 @@
 //! | `sightings` | the id of each generation |
 //! | `orphans` | which log's census gets a rotated file that no log lists |
 //! | `unreadable` | rotated files that can't be read yet |
-//! | `denied` | generations whose files may not be opened any more |
+//! | `denied` | generations whose files can't be opened or read at present |
 //! | `succession` | which files are finished, and so are no loss when they go |
 //! | `shortened` | files whose end a power cut has removed |
 //! | `ownership` | which log has a file or its lines |

@@ -10,6 +10,7 @@
 //! | `generations` | finds each generation, by identity and then by contents |
 //! | `archive` | recognises the files that need no reading |
 //! | `awaited` | keeps the files that can't be read yet |
+//! | `numbering` | tells how the rotator counts |
 //! | `verdicts` | reads, passes over or counts each file that matches nothing |
 //! | `reach` | tells when files may have been rotated out of sight |
 //!
@@ -22,7 +23,7 @@
 //! - A file gets a verdict only after it has matched neither the archive nor a generation.
 //! - A generation with data that isn't found stays as `Missing`. Newer files wait until it is found, or until
 //!   `Turn::take_finished` gives it up, which reports a loss unless it was read to its known end. The module
-//!   `denied` exempts a generation whose file may not be opened.
+//!   `denied` exempts a generation whose file can't be opened or read.
 //! - Files may move meanwhile. So the caller keeps the result only if a second listing agrees with the first.
 //!
 //! Equal bytes count as proof only if a fingerprint is *distinctive*: long enough not to be a banner with
@@ -31,6 +32,7 @@
 mod archive;
 mod awaited;
 mod generations;
+mod numbering;
 mod reach;
 mod verdicts;
 
@@ -117,7 +119,7 @@ pub fn take(
     findings.shortened = shortened::keep_ids(before, &mut log, run.follows_crash, contents);
     findings.sightings = sightings::identify(&mut log);
     findings.sightings.extend(sightings::of_awaited(before, &log, contents));
-    denied::mark(&mut log, run.follows_crash, run.now);
+    denied::mark(&mut log, &findings.unreadable, run.follows_crash, run.now);
     findings.losses.extend(Loss::of_unlisted(before, &log, listing.files(), &awaited_in_vain));
 
     if listing.target.is_some() || listing.id_at_path.is_some() {
@@ -157,10 +159,10 @@ impl Search<'_> {
         self.adopt_live(&mut vanished, has_rotated);
 
         // The remaining candidates go oldest first, which is the order in which queued ones are read.
-        let last_scheme = self.rotated_names(|_| true).last().map(|name| name.scheme);
+        let last_scheme = self.rotated_siblings(|_| true).last().map(|sibling| sibling.name.scheme);
         self.log.cursor.scheme = last_scheme.or(self.log.cursor.scheme);
         self.sort(&mut candidates);
-        let older = self.older_counter();
+        let numbering = self.numbering();
         for candidate in candidates {
             if !self.archive_if_copy(&candidate) {
                 unknown.push(candidate.into());
@@ -168,7 +170,7 @@ impl Search<'_> {
         }
 
         self.judge(unknown)?;
-        self.order_queued(older);
+        self.order_queued(numbering);
         self.extend_live_head();
 
         // If nothing at all is there, the volume may only be unmounted.

@@ -60,6 +60,11 @@ impl Sibling {
         let name = RotatedName::UNRELATED;
         Self { at, name, distant: Some(distant), is_selected: false, is_foreign, is_awaited: false }
     }
+
+    /// The key by which files sort oldest first, if the clock is right.
+    pub const fn times(&self) -> (u64, u64) {
+        (self.at.mtime, self.at.id.birth)
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -312,12 +317,22 @@ pub fn has_rotated_name(base: &str, name: &str) -> bool {
     name != base && RotatedName::parse(base, name).is_some_and(|name| name.scheme.stamp != Stamp::Other)
 }
 
-/// Sorts siblings oldest first. Names decide where they can, because the clock may have jumped. `older` is
-/// the counter of a file that was written before all of them, which shows the direction of counting.
-pub fn sort_oldest_first<T>(items: &mut [T], sibling: impl Fn(&T) -> &Sibling, older: Option<u64>) {
-    items.sort_by_key(|item| (sibling(item).at.mtime, sibling(item).at.id.birth));
+/// How a log's rotated files are numbered.
+#[derive(Clone, Copy)]
+pub enum Numbering {
+    /// The numbers only rise or only fall. `older` is that of a file which was written before all unseen
+    /// ones, and shows the direction.
+    Linear { older: Option<u64> },
+    /// The numbers rise with the files' times, and may begin again.
+    Ring,
+}
+
+/// Sorts siblings oldest first. Names decide where they can, because the clock may have jumped.
+pub fn sort_oldest_first<T>(items: &mut [T], sibling: impl Fn(&T) -> &Sibling, numbering: Numbering) {
+    items.sort_by_key(|item| sibling(item).times());
     let counters: Option<Vec<u64>> = items.iter().map(|item| sibling(item).name.counter()).collect();
     if let Some(counters) = counters {
+        let Numbering::Linear { older } = numbering else { return };
         let counts_up = match older {
             Some(older) => counters.iter().all(|counter| *counter > older),
             // logrotate counts down; Log4j, which writes `app-1.log`, counts up.

@@ -83,7 +83,7 @@ pub enum FileState {
     Missing,
 }
 
-/// A missing generation's file seems to be there, but may not be opened.
+/// A missing generation's file seems to be there, but can't be opened or read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub struct Denial {

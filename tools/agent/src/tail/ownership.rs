@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::log::{Log, Role};
 use super::names::{RotatedName, Stamp, origins};
 use super::{Change, Tail};
-use crate::file_identity::{Disk, FileId, FileStat, Fingerprint, uncompressed_name};
+use crate::file_identity::{Disk, FileId, FileStat, Fingerprint, is_read_error, uncompressed_name};
 use crate::input::Input;
 use crate::pattern::{join, split};
 use crate::text::Framer;
@@ -108,9 +108,9 @@ impl<D: Disk> Tail<D> {
         for (path, name) in self.origins_of(&at.path) {
             // It may be a copy that has just begun. It has no line to miss, and is noticed again when it
             // grows.
-            let is_blank = matches!(self.disk.next_data(at, 0), Ok(None));
+            let first_data = self.disk.next_data(at, 0);
             self.disk.close(at.id);
-            if is_blank {
+            if matches!(first_data, Ok(None)) {
                 return true;
             }
 
@@ -135,9 +135,10 @@ impl<D: Disk> Tail<D> {
                 return true;
             }
 
-            // The wait begins once the log's files have been located.
-            let since =
-                if log.is_stale && !log.has_failed { self.now } else { held_since.unwrap_or(self.now) };
+            // The wait begins once the log's files have been located, which a failing disk only delays.
+            let will_be_located =
+                if log.has_failed { first_data.as_ref().is_err_and(is_read_error) } else { log.is_stale };
+            let since = if will_be_located { self.now } else { held_since.unwrap_or(self.now) };
             if (is_copy || role(log).is_none())
                 && self.now < since + COPY_WAIT + Duration::from_secs(at.len / COPY_RATE)
             {

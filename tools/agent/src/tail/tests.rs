@@ -7,6 +7,8 @@ mod edges;
 mod histories;
 mod missed;
 mod pauses;
+mod read_errors;
+mod rings;
 mod rotations;
 mod rotators;
 mod simulation;

@@ -70,7 +70,29 @@ impl Search<'_> {
                 None => gone.push(at),
             }
         }
+
+        gone.retain(|at| !self.mark_grown_archive(at, siblings));
         gone
+    }
+
+    /// Marks the archive of an awaited file that was at the log's path a moment ago, and may have been
+    /// written since. Returns whether there is one.
+    fn mark_grown_archive(&self, awaited: &FileStat, siblings: &mut [Sibling]) -> bool {
+        let was_away = self.before.is_restored || self.run.stall_end.is_some();
+        if was_away || awaited.path != self.log.path {
+            return false;
+        }
+
+        let new_archives = siblings.iter_mut().filter(|sibling| {
+            let is_new = !sibling.is_awaited && self.log.archive.iter().all(|old| old.at.id != sibling.at.id);
+            is_new
+                && sibling.distant.is_none()
+                && sibling.at.is_compressed()
+                && sibling.at.is_written_since(awaited.mtime)
+        });
+        let Some(archive) = new_archives.min_by_key(|sibling| sibling.times()) else { return false };
+        archive.is_awaited = true;
+        true
     }
 
     /// Whether a sibling that can't be read has gone, or is a known file in a new form. An archived file goes

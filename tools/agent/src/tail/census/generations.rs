@@ -4,10 +4,10 @@ use std::io;
 use std::time::Duration;
 
 use super::{Candidate, Search};
-use crate::file_identity::{FileStat, Fingerprint, HEAD_LIMIT, Span};
-use crate::tail::listing::{Sibling, sort_oldest_first};
+use crate::file_identity::{FileStat, Fingerprint, HEAD_LIMIT, Span, is_read_error};
+use crate::tail::listing::{Numbering, Sibling, sort_oldest_first};
 use crate::tail::log::{Archived, FileState, Generation, Role};
-use crate::tail::names::{RotatedName, Stamp};
+use crate::tail::names::Stamp;
 
 impl Search<'_> {
     /// Extends the live generation's fingerprint over the first bytes that this search saw. A banner alone
@@ -50,7 +50,7 @@ impl Search<'_> {
                     None
                 }
                 None if file.is_truncated() => None,
-                None => self.find_renamed(file).map(|at| (at, FileState::Rotated)),
+                None => self.find_renamed(file),
             };
             let (at, state) = found.unwrap_or_else(|| (file.at.clone(), FileState::Missing));
             file.move_to(&at, state, self.run.now);
@@ -66,8 +66,9 @@ impl Search<'_> {
         Ok(())
     }
 
-    /// The file that has a generation's identity and contents, away from the log's path.
-    fn find_renamed(&mut self, file: &Generation) -> Option<FileStat> {
+    /// The file that has a generation's identity and contents, away from the log's path. If the disk fails to
+    /// show the contents, the generation is missing, and its file is awaited.
+    fn find_renamed(&mut self, file: &Generation) -> Option<(FileStat, FileState)> {
         let siblings = &self.listing.siblings;
         let id = file.at.id;
         // Without a birth time the inode may have been reused, which a short fingerprint can't show. The
@@ -90,7 +91,20 @@ impl Search<'_> {
             return None;
         }
         let is_unchanged = at.is_compressed() && at.len == file.at.len && at.mtime == file.at.mtime;
-        (is_unchanged || file.print.matches(&at, self.contents)).then_some(at)
+        if is_unchanged {
+            return Some((at, FileState::Rotated));
+        }
+
+        match file.print.is_in(&at, self.contents) {
+            Ok(true) => Some((at, FileState::Rotated)),
+            Err(error) if is_read_error(&error) => {
+                if self.listing.files().any(|listed| *listed == at) {
+                    self.log.archive.push(Archived::awaited(at.clone()));
+                }
+                Some((at, FileState::Missing))
+            }
+            Ok(false) | Err(_) => None,
+        }
     }
 
     /// Takes out the copies of rotated generations, so that a newer one with the same banner isn't located in
@@ -280,12 +294,12 @@ impl Search<'_> {
         }
     }
 
-    /// The present names of the rotated files that come before any missing one, oldest first: all that
-    /// were read, and the generations that `include` accepts.
-    pub(super) fn rotated_names(
+    /// The rotated files that come before any missing one, oldest first: all that were read, and the
+    /// generations that `include` accepts.
+    pub(super) fn rotated_siblings(
         &self,
         include: impl Fn(&Generation) -> bool,
-    ) -> impl Iterator<Item = &RotatedName> {
+    ) -> impl Iterator<Item = &Sibling> {
         let siblings = &self.listing.siblings;
         let read = self.log.archive.iter().filter(|old| old.role == Role::Read).map(|old| old.at.id);
         let rotated = self
@@ -296,7 +310,7 @@ impl Search<'_> {
             .take_while(|file| file.state == FileState::Rotated)
             .filter(move |file| include(file))
             .map(|file| file.at.id);
-        read.chain(rotated).filter_map(|id| Some(&siblings.iter().find(|sibling| sibling.at.id == id)?.name))
+        read.chain(rotated).filter_map(|id| siblings.iter().find(|sibling| sibling.at.id == id))
     }
 
     /// Sorts oldest first, with the distant files last. Their names show no order.
@@ -306,15 +320,7 @@ impl Search<'_> {
         });
 
         let near = candidates.partition_point(|candidate| candidate.sibling.distant.is_none());
-        sort_oldest_first(&mut candidates[..near], |candidate| &candidate.sibling, self.older_counter());
-    }
-
-    /// The counter of a file that was written before all unseen generations. Of the known generations, that
-    /// is certain only for the oldest.
-    pub(super) fn older_counter(&self) -> Option<u64> {
-        let oldest = self.before.cursor.files.first().map(|file| file.serial);
-        let names = self.rotated_names(move |file| Some(file.serial) == oldest);
-        names.filter_map(RotatedName::counter).max()
+        sort_oldest_first(&mut candidates[..near], |candidate| &candidate.sibling, self.numbering());
     }
 
     /// Moves each file that this search has queued ahead of the known generations with newer names. Those
@@ -322,7 +328,7 @@ impl Search<'_> {
     ///
     /// A queued file can be older than a known one if it was last seen empty, or held only a banner and
     /// passed for a copy.
-    pub(super) fn order_queued(&mut self, older: Option<u64>) {
+    pub(super) fn order_queued(&mut self, numbering: Numbering) {
         let known = Vec::from_iter(self.before.cursor.files.iter().map(|file| file.serial));
         let may_be_newer = |file: &Generation| known.iter().skip(1).any(|serial| *serial == file.serial);
 
@@ -335,7 +341,7 @@ impl Search<'_> {
             let Some(queued) = self.sibling_of(&files[index]) else { continue };
             let is_newer = |other: &Sibling| {
                 let mut pair = [other, queued];
-                sort_oldest_first(&mut pair, |sibling| sibling, older);
+                sort_oldest_first(&mut pair, |sibling| sibling, numbering);
                 pair[0].at.id == queued.at.id
             };
             let first_newer = files[..index]

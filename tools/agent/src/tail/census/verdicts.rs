@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use super::{Candidate, Search};
 use crate::file_identity::{FileStat, Fingerprint, HEAD_LIMIT, Span};
+use crate::tail::denied::may_hide_copy;
 use crate::tail::listing::Sibling;
 use crate::tail::log::{Archived, FileState, Generation, Role};
 use crate::tail::losses::{Cause, Loss};
@@ -46,6 +47,13 @@ impl Search<'_> {
         let gone_last = self.gone_last(&unknown);
         self.findings.reach = self.reach(gone_last.is_some());
 
+        let may_have_copy = gone_last.as_ref().is_some_and(|last| {
+            unknown.iter().any(|file| match &file.examination {
+                Examination::Failed(error) => may_hide_copy(&file.sibling.at, error, last),
+                Examination::Complete(_) | Examination::Skipped(_) => false,
+            })
+        });
+
         let known_count = self.log.cursor.files.len();
         let mut has_unseen = gone_last.as_ref().is_some_and(|last| self.has_unseen_successor(last));
         unknown.sort_by_key(|file| file.sibling.distant.is_some());
@@ -68,8 +76,12 @@ impl Search<'_> {
 
         // A rotator deletes the oldest file first, so only a known file that is still there shows that all
         // later ones are listed.
-        if has_unseen && let Some(last) = gone_last {
+        let Some(last) = gone_last.filter(|_| has_unseen) else { return Ok(()) };
+        if !may_have_copy {
             self.findings.losses.push(Loss::of_gap_after(&last));
+        } else if let Some(file) = self.log.cursor.files.iter_mut().find(|file| file.at == last) {
+            // A missing file with an unseen end is a loss by itself, unless a later census finds it.
+            file.at_end = false;
         }
         Ok(())
     }

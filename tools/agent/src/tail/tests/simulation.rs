@@ -70,6 +70,8 @@ pub struct Simulation {
     pub open: BTreeSet<u64>,
     /// The inodes that the agent may not open.
     pub denied: BTreeSet<u64>,
+    /// The disk fails the reads of all files with at least this many bytes.
+    pub fails_from: usize,
     /// The inodes of the archives that have no end yet.
     pub incomplete: BTreeSet<u64>,
     pub steps: VecDeque<Step>,
@@ -101,6 +103,7 @@ impl Simulation {
             link: None,
             open,
             denied: BTreeSet::new(),
+            fails_from: usize::MAX,
             incomplete: BTreeSet::new(),
             steps,
             writer,
@@ -242,6 +245,12 @@ impl Simulation {
         Ok(&node.bytes)
     }
 
+    fn contents(&mut self, file: &FileStat) -> io::Result<&[u8]> {
+        let fails_from = self.fails_from;
+        let bytes = self.open(file)?;
+        if bytes.len() < fails_from { Ok(bytes) } else { Err(io::Error::other("input/output error")) }
+    }
+
     fn file_stat(&self, path: &str, ino: u64) -> FileStat {
         let node = &self.nodes[&ino];
         FileStat { path: path.into(), id: node.id, len: node.bytes.len() as u64, mtime: node.mtime }
@@ -289,7 +298,7 @@ impl Disk for Simulation {
 
 impl FileContents for Simulation {
     fn read(&mut self, file: &FileStat, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
-        io::Read::read(&mut self.open(file)?.get(offset as usize..).unwrap_or_default(), buffer)
+        io::Read::read(&mut self.contents(file)?.get(offset as usize..).unwrap_or_default(), buffer)
     }
 
     fn length(&mut self, file: &FileStat) -> io::Result<u64> {
@@ -301,7 +310,7 @@ impl FileContents for Simulation {
 
     fn next_data(&mut self, file: &FileStat, offset: u64) -> io::Result<Option<u64>> {
         Ok(self
-            .open(file)?
+            .contents(file)?
             .iter()
             .skip(offset as usize)
             .position(|byte| *byte != 0)
