@@ -20,7 +20,7 @@ use std::time::Duration;
 use loggos_runtime::exit::{self, Failure};
 use loggos_runtime::host_address::dialable;
 use loggos_runtime::{signals, systemd, telemetry, terminal};
-use loggos_tools::job::{self, Signals};
+use loggos_tools::job::{self, ChildrenWait, Signals};
 use serde_json::{Value, json};
 use tokio::runtime::Builder;
 use tokio::sync::{mpsc, watch};
@@ -36,8 +36,8 @@ use crate::{panics, variables};
 const EXIT_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a start and the queued requests may go on after stdin has closed.
 const CLOSED_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long the command's children may finish after it has exited.
-const CHILDREN_TIMEOUT: Duration = Duration::from_secs(5);
+/// A test may leave a consumer running in the background, and has passed all the same.
+const CHILDREN_WAIT: ChildrenWait = ChildrenWait { timeout: Duration::from_secs(5), must_finish: false };
 
 /// Serves until `command` has exited or, if that is empty, until a signal or the end of stdin.
 pub fn serve(options: ServeOptions, command: &[OsString]) -> ExitCode {
@@ -178,7 +178,7 @@ async fn serve_command(
 
     let (_, no_deadlines) = watch::channel(None);
     tokio::select! {
-        outcome = job::run(command, &variables, CHILDREN_TIMEOUT, no_deadlines, shutdown) => outcome,
+        outcome = job::run(command, &variables, CHILDREN_WAIT, no_deadlines, shutdown) => outcome,
         failure = server.failure() => Err(failure),
     }
 }

@@ -163,7 +163,7 @@ fn contenders_take_turns_with_growing_generations() {
          echo $LOGGOS_GENERATION >> turns; sleep 0.2; echo $LOGGOS_GENERATION >> turns"
     );
     for mut contender in [(); 4].map(|()| contenders.start("--children-timeout 0s", &script)) {
-        assert_eq!(exit_code(&mut contender), Some(0));
+        assert_eq!(exit_code(&mut contender), Some(125));
     }
 
     let mut turns: Vec<i64> = contenders.read("turns").lines().map(|line| line.parse().unwrap()).collect();
@@ -439,12 +439,13 @@ mod on_linux {
     fn the_wait_for_children_holds_the_lock_and_ends_at_its_timeout_a_signal_or_a_lost_lock() {
         let coordinator = Coordinator::start();
         let contenders = Contenders::at(coordinator.address());
-        let output = contenders.run("--children-timeout 200ms", &["sh", "-c", "sleep 600 & echo $!"]);
-        let named = format!("(pid {})", String::from_utf8_lossy(&output.stdout).trim());
-        assert!(
-            output.status.success() && String::from_utf8_lossy(&output.stderr).contains(&named),
-            "{output:?}"
-        );
+        for (own_code, code) in [(0, 125), (3, 3)] {
+            let script = format!("sleep 600 & echo $!; exit {own_code}");
+            let output = contenders.run("--children-timeout 200ms", &["sh", "-c", &script]);
+            let named = format!("(pid {})", String::from_utf8_lossy(&output.stdout).trim());
+            assert!(String::from_utf8_lossy(&output.stderr).contains(&named), "{output:?}");
+            assert_eq!(output.status.code(), Some(code));
+        }
 
         let mut holder = contenders.hold(&coordinator.address(), LEFT_BEHIND);
         assert_eq!(contenders.run("--timeout 0s", &["true"]).status.code(), Some(124));

@@ -54,6 +54,15 @@ impl Deadlines {
     }
 }
 
+/// What becomes of the children that outlast the command.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub struct ChildrenWait {
+    /// They are ended after this time, and named on stderr.
+    pub timeout: Duration,
+    /// Their work is the command's, so it has not succeeded if they were ended.
+    pub must_finish: bool,
+}
+
 /// A moment as a number. All processes of a machine share that clock, and it counts suspension.
 pub(crate) const fn millis(moment: Moment) -> i64 {
     moment.since(Moment::new(0))
@@ -67,7 +76,7 @@ pub(crate) fn now() -> i64 {
 #[derive(Clone, Copy, Serialize, Deserialize)]
 enum Message {
     /// Starts the command. It is the first message.
-    Start { deadlines: Option<Deadlines>, children_timeout_ms: i64 },
+    Start { deadlines: Option<Deadlines>, children: ChildrenWait },
     /// Replaces the deadlines.
     Deadlines(Option<Deadlines>),
     /// Shortens the wait for the command's children.
@@ -86,14 +95,13 @@ struct Watchdog {
     wait_begins: pipe::Receiver,
 }
 
-/// Runs `command` until it and all its descendants have exited, and passes signals on to them. Children that
-/// outlast the command by `children_timeout` are ended, and named on stderr.
+/// Runs `command` until it and all its descendants have exited, and passes signals on to them.
 ///
 /// An exit code other than 0 is a [`Failure::Reported`]. Dropping the future has all processes killed.
 pub async fn run(
     command: &[OsString],
     variables: &[Variable<'_>],
-    children_timeout: Duration,
+    children: ChildrenWait,
     mut deadlines: watch::Receiver<Option<Deadlines>>,
     signals: &mut Signals,
 ) -> Result<(), Failure> {
@@ -108,9 +116,7 @@ pub async fn run(
     // Only now, because a handler would keep the command from inheriting what nohup ignores.
     let mut command_signals = CommandSignals::handle()?;
 
-    let children_timeout_ms = children_timeout.as_millis().try_into().unwrap_or(i64::MAX);
-    let mut messages =
-        vec![Message::Start { deadlines: *deadlines.borrow_and_update(), children_timeout_ms }];
+    let mut messages = vec![Message::Start { deadlines: *deadlines.borrow_and_update(), children }];
     let mut signals_before_wait = None;
     let status = loop {
         for message in messages {

@@ -18,7 +18,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use super::processes::{EXIT_POLL, Processes};
 use super::schedule::{Due, Schedule};
 use super::signals::CommandSignals;
-use super::{Deadlines, Message, now};
+use super::{ChildrenWait, Deadlines, Message, now};
 use crate::Failure;
 
 /// The program name under which the binary is a watchdog. The paths of two pipes and the command follow it.
@@ -27,8 +27,8 @@ pub const NAME: &str = "loggos-watchdog";
 /// all processes of that name, and ends the command's children.
 const PROCESS_NAME: &str = "job-watchdog";
 
-/// The exit code if a deadline has ended the command or its children.
-const LOCK_LOST: u8 = 125;
+/// The exit code if a deadline has ended the command, or if children were ended that had to finish.
+const CUT_SHORT: u8 = 125;
 /// The exit codes of shells for a command that can't be started.
 const NOT_EXECUTABLE: u8 = 126;
 const NOT_FOUND: u8 = 127;
@@ -55,14 +55,15 @@ async fn run_command(arguments: &[OsString]) -> Result<u8, Failure> {
 
     let mut exits = signal(SignalKind::child())?;
 
-    let Some(Message::Start { deadlines, children_timeout_ms }) = next(&mut messages).await else {
-        return Ok(LOCK_LOST);
+    let Some(Message::Start { deadlines, children }) = next(&mut messages).await else {
+        return Ok(CUT_SHORT);
     };
+    let children_timeout_ms = children.timeout.as_millis().try_into().unwrap_or(i64::MAX);
     let mut schedule = Schedule::new(deadlines, children_timeout_ms);
     schedule.check_deadline(now());
     if schedule.is_lost() {
         telemetry::complain("the lock was lost before the command could start");
-        return Ok(LOCK_LOST);
+        return Ok(CUT_SHORT);
     }
 
     // A terminal or a service manager signals all processes at once, and this one must outlast the command,
@@ -104,7 +105,7 @@ async fn run_command(arguments: &[OsString]) -> Result<u8, Failure> {
     if has_parent {
         job.report();
     }
-    Ok(job.exit_code())
+    Ok(job.exit_code(children))
 }
 
 /// `None` once the parent has exited.
@@ -204,10 +205,12 @@ impl Job {
         telemetry::complain(&message);
     }
 
-    fn exit_code(&self) -> u8 {
+    fn exit_code(&self, children: ChildrenWait) -> u8 {
         if self.schedule.is_lost() {
-            return LOCK_LOST;
+            return CUT_SHORT;
         }
-        self.processes.exit.expect("the command is reaped before no process is left").code
+
+        let code = self.processes.exit.expect("the command is reaped before no process is left").code;
+        if code == 0 && children.must_finish && self.ended_children.is_some() { CUT_SHORT } else { code }
     }
 }

@@ -20,7 +20,7 @@ use tokio::time::{Instant, timeout_at};
 
 use self::holder::{Holder, LOCK_DELAY};
 use crate::Failure;
-use crate::job::{self, Signals};
+use crate::job::{self, ChildrenWait, Signals};
 use crate::registry::{self, Connection};
 
 pub const EXAMPLES: &str = "Examples:
@@ -29,7 +29,7 @@ pub const EXAMPLES: &str = "Examples:
   loggos lock /locks/bill --once-per 50m -- ./bill.sh       hourly, in every machine's crontab
 
 The command gets LOGGOS_SEQUENCER and LOGGOS_GENERATION.
-The exit code is the command's, or 124 after --timeout, or 125 if the lock was lost.";
+The exit code is the command's, or 124 after --timeout, or 125 if the lock was lost or children were ended.";
 
 /// The exit code if the lock was not free in time, as that of timeout(1).
 const TIMED_OUT: u8 = 124;
@@ -60,7 +60,7 @@ pub struct Options {
     once_per: Option<Duration>,
 
     /// Keep the lock for up to this long after the command has exited, so that its children can finish. Then
-    /// they are ended
+    /// they are ended, which is a failure
     #[arg(long, value_name = "DURATION", value_parser = instant::duration, default_value = "60s")]
     children_timeout: Duration,
 
@@ -160,9 +160,10 @@ async fn run_as_holder(
         ("LOGGOS_GENERATION", Some(sequencer.generation.raw().to_string().into())),
     ];
 
+    let children = ChildrenWait { timeout: options.children_timeout, must_finish: true };
     let (renewals, deadlines) = watch::channel(Some(first_deadlines));
     tokio::select! {
-        outcome = job::run(&options.command, &variables, options.children_timeout, deadlines, signals) => outcome,
+        outcome = job::run(&options.command, &variables, children, deadlines, signals) => outcome,
         never = holder.publish_deadlines(&renewals) => match never {},
     }
 }
