@@ -97,7 +97,8 @@ impl LoginOptions {
         }
 
         let http = access.local_address("http").unwrap_or_default();
-        let http_port = address::split(&http).map_or(DEFAULT_HTTP_PORT, |(_, port)| port);
+        let local_port = address::split(&http).map(|(_, port)| port);
+        let http_port = local_port.unwrap_or(DEFAULT_HTTP_PORT);
         let http_hosts = if access.listens_everywhere("http") { &brokers } else { &dialled };
         let http_addresses = http_hosts.iter().map(|host| address::with_port(host, http_port)).collect();
 
@@ -107,6 +108,7 @@ impl LoginOptions {
             login: self.login(user, access).map_err(Failure::usage)?,
             brokers,
             http_addresses,
+            are_http_ports_guessed: local_port.is_none() || described.len() > 1,
             is_tls: self.ca.is_some() || access.file.security.settings().tls.is_some(),
             authority: authority(self.ca.as_deref(), access)?,
             is_connect_worker: connect_group.is_some(),

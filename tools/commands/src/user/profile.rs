@@ -19,6 +19,7 @@ pub const JAVA_CERTIFICATE: &str = "ssl.keystore.certificate.chain";
 pub const AUTHORITY: &str = "ca.pem";
 pub const CERTIFICATE: &str = "crt.pem";
 const KEY: &str = "key.pem";
+const GUESSED_TARGETS: &str = "# The targets are guesses: check that they name each server's HTTP port.";
 
 /// A family of clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
@@ -60,8 +61,10 @@ pub struct Profile {
     pub user: String,
     pub login: Login,
     pub brokers: Vec<String>,
-    /// The servers' HTTP addresses. All are taken to have the same port.
+    /// The servers' HTTP addresses.
     pub http_addresses: Vec<String>,
+    /// Brokers don't tell their HTTP ports, so only that of a lone server on this machine is known.
+    pub are_http_ports_guessed: bool,
     pub is_tls: bool,
     /// The authorities to trust, in PEM; the system's if `None`.
     pub authority: Option<String>,
@@ -107,6 +110,11 @@ impl Profile {
                     .map(|(key, value)| variable(key, value))
                     .collect::<Result<_, _>>()?,
                 "addresses and login, as environment variables",
+            ),
+            Format::Prometheus if self.are_http_ports_guessed => (
+                vec![GUESSED_TARGETS.to_owned(), self.prometheus(path)],
+                "a scrape job for Prometheus; its targets are guesses, so check that they name each server's \
+                 HTTP port",
             ),
             Format::Prometheus => (vec![self.prometheus(path)], "a scrape job for Prometheus"),
         };
