@@ -115,7 +115,7 @@ groups:
         expr: sum by (job) (increase(loggos_group_commits_refused_total[10m])) > 0
         labels: {severity: ticket}
         annotations:
-          summary: 'A broker refuses commits at loggos.group.offsets.max, which consumers may not notice. Raise that limit.'
+          summary: 'A broker refuses commits at loggos.group.offsets.max, which consumers may not notice. Run loggos doctor.'
           console: 'http://127.0.0.1:9644/ui/groups'
           runbook_url: 'file:///usr/share/doc/loggos/guides/troubleshooting.md#groups-near-their-limit'
       - alert: LoggosRegistryFillsMemory
@@ -361,44 +361,54 @@ groups:
           console: 'http://127.0.0.1:9644/ui/topics'
           runbook_url: 'file:///usr/share/doc/loggos/guides/troubleshooting.md#an-agents-spool-fills'
       - alert: LoggosAgentSilent
+        # As for mirrors and loaders: the process is down, is down but for moments, or keeps restarting.
         expr: >-
           max by (job, instance) (
-            up{job=~".*loggos.*-agents?"} == 0
-            or (up == 0 and on (job, instance) last_over_time(loggos_agent_faults[1d]))
+            (
+              up == 0
+              or (avg_over_time(up[15m]) < 0.2 and up offset 15m)
+              or (changes(process_start_time_seconds[30m]) > 3 and changes(process_start_time_seconds[10m]) > 0)
+            ) and on (job, instance) (up{job=~".*loggos.*-agents?"} or last_over_time(loggos_agent_faults[1d]))
             or loggos_agent_brokers_away > 0
             or loggos_agent_files_failing > 0
           )
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: 'The agent {{ $labels.instance }} does not respond, cannot read its files, or no broker acknowledges its records.'
+          summary: 'The agent {{ $labels.instance }} does not respond, keeps restarting, cannot read its files, or no broker acknowledges its records.'
           console: 'http://127.0.0.1:9644/ui/topics'
           runbook_url: 'file:///usr/share/doc/loggos/guides/troubleshooting.md#an-agent-is-silent'
       - alert: LoggosMirrorSilentOrBehind
         expr: >-
           max by (job, instance) (
-            up{job=~".*loggos.*-mirrors?"} == 0
-            or (up == 0 and on (job, instance) last_over_time(loggos_mirror_problems[1d]))
+            (
+              up == 0
+              or (avg_over_time(up[15m]) < 0.2 and up offset 15m)
+              or (changes(process_start_time_seconds[30m]) > 3 and changes(process_start_time_seconds[10m]) > 0)
+            ) and on (job, instance) (up{job=~".*loggos.*-mirrors?"} or last_over_time(loggos_mirror_problems[1d]))
             or loggos_mirror_problems > 0
             or loggos_mirror_lag_seconds > 600
           )
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: 'The mirror {{ $labels.instance }} does not respond, has a problem, or is over ten minutes behind.'
+          summary: 'The mirror {{ $labels.instance }} does not respond, keeps restarting, has a problem, or is over ten minutes behind.'
           console: 'http://127.0.0.1:9644/ui/topics'
           runbook_url: 'file:///usr/share/doc/loggos/guides/troubleshooting.md#a-mirror-or-a-loader-is-silent-or-behind'
       - alert: LoggosLoadSilentOrBehind
         expr: >-
           max by (job, instance) (
-            up{job=~".*loggos.*-loads?"} == 0
-            or (up == 0 and on (job, instance) last_over_time(loggos_load_problems[1d]))
+            (
+              up == 0
+              or (avg_over_time(up[15m]) < 0.2 and up offset 15m)
+              or (changes(process_start_time_seconds[30m]) > 3 and changes(process_start_time_seconds[10m]) > 0)
+            ) and on (job, instance) (up{job=~".*loggos.*-loads?"} or last_over_time(loggos_load_problems[1d]))
             or loggos_load_problems > 0
             or loggos_load_lag_seconds > 600
           )
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: 'The loader {{ $labels.instance }} does not respond, has a problem, or is over ten minutes behind.'
+          summary: 'The loader {{ $labels.instance }} does not respond, keeps restarting, has a problem, or is over ten minutes behind.'
           console: 'http://127.0.0.1:9644/ui/topics'
           runbook_url: 'file:///usr/share/doc/loggos/guides/troubleshooting.md#a-mirror-or-a-loader-is-silent-or-behind'

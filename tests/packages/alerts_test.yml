@@ -88,7 +88,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: loggos, severity: ticket}
             exp_annotations:
-              summary: A broker refuses commits at loggos.group.offsets.max, which consumers may not notice. Raise that limit.
+              summary: A broker refuses commits at loggos.group.offsets.max, which consumers may not notice. Run loggos doctor.
               console: http://127.0.0.1:9644/ui/groups
               runbook_url: file:///usr/share/doc/loggos/guides/troubleshooting.md#groups-near-their-limit
       - alertname: LoggosRegistryFillsMemory
@@ -553,22 +553,22 @@ tests:
         exp_alerts:
           - exp_labels: {job: apps, severity: ticket, instance: other}
             exp_annotations:
-              summary: The agent other does not respond, cannot read its files, or no broker acknowledges its records.
+              summary: The agent other does not respond, keeps restarting, cannot read its files, or no broker acknowledges its records.
               console: http://127.0.0.1:9644/ui/topics
               runbook_url: file:///usr/share/doc/loggos/guides/troubleshooting.md#an-agent-is-silent
           - exp_labels: {job: loggos-agent, severity: ticket, instance: b}
             exp_annotations:
-              summary: The agent b does not respond, cannot read its files, or no broker acknowledges its records.
+              summary: The agent b does not respond, keeps restarting, cannot read its files, or no broker acknowledges its records.
               console: http://127.0.0.1:9644/ui/topics
               runbook_url: file:///usr/share/doc/loggos/guides/troubleshooting.md#an-agent-is-silent
           - exp_labels: {job: loggos-agent, severity: ticket, instance: d}
             exp_annotations:
-              summary: The agent d does not respond, cannot read its files, or no broker acknowledges its records.
+              summary: The agent d does not respond, keeps restarting, cannot read its files, or no broker acknowledges its records.
               console: http://127.0.0.1:9644/ui/topics
               runbook_url: file:///usr/share/doc/loggos/guides/troubleshooting.md#an-agent-is-silent
           - exp_labels: {job: loggos-agent, severity: ticket, instance: e}
             exp_annotations:
-              summary: The agent e does not respond, cannot read its files, or no broker acknowledges its records.
+              summary: The agent e does not respond, keeps restarting, cannot read its files, or no broker acknowledges its records.
               console: http://127.0.0.1:9644/ui/topics
               runbook_url: file:///usr/share/doc/loggos/guides/troubleshooting.md#an-agent-is-silent
 
@@ -598,3 +598,36 @@ tests:
           - {labels: '{alertname="LoggosLoadSilentOrBehind",instance="behind"}', value: 1}
           - {labels: '{alertname="LoggosLoadSilentOrBehind",instance="cut-off"}', value: 1}
           - {labels: '{alertname="LoggosLoadSilentOrBehind",instance="gone"}', value: 1}
+
+  # Tools that keep restarting for half an hour, and tools that are deployed and restarted three times.
+  - interval: 1m
+    input_series:
+      - {series: 'up{job="loggos-agent",instance="restarting"}', values: 1x60}
+      - {series: 'process_start_time_seconds{job="loggos-agent",instance="restarting"}', values: 0+60x30 1800x30}
+      - {series: 'up{job="loggos-agent",instance="backing-off"}', values: 0x9 1 0x9 1 0x9 1x30}
+      - {series: 'up{job="loggos-agent",instance="deployed"}', values: 0x2 1x5 0 1 0 1 0x2 1x45}
+      - {series: 'process_start_time_seconds{job="loggos-agent",instance="deployed"}', values: _x3 1x5 _ 2 _ 3 _x3 4x45}
+      - {series: 'up{job="loggos-mirror",instance="restarting"}', values: 1x60}
+      - {series: 'process_start_time_seconds{job="loggos-mirror",instance="restarting"}', values: 0+60x30 1800x30}
+      - {series: 'up{job="loggos-mirror",instance="backing-off"}', values: 0x9 1 0x9 1 0x9 1x30}
+      - {series: 'up{job="loggos-mirror",instance="deployed"}', values: 0x2 1x5 0 1 0 1 0x2 1x45}
+      - {series: 'process_start_time_seconds{job="loggos-mirror",instance="deployed"}', values: _x3 1x5 _ 2 _ 3 _x3 4x45}
+      - {series: 'up{job="loggos-load",instance="restarting"}', values: 1x60}
+      - {series: 'process_start_time_seconds{job="loggos-load",instance="restarting"}', values: 0+60x30 1800x30}
+      - {series: 'up{job="loggos-load",instance="backing-off"}', values: 0x9 1 0x9 1 0x9 1x30}
+      - {series: 'up{job="loggos-load",instance="deployed"}', values: 0x2 1x5 0 1 0 1 0x2 1x45}
+      - {series: 'process_start_time_seconds{job="loggos-load",instance="deployed"}', values: _x3 1x5 _ 2 _ 3 _x3 4x45}
+      - {series: 'up{job="apps",instance="stranger"}', values: 1x60}
+      - {series: 'process_start_time_seconds{job="apps",instance="stranger"}', values: 0+60x60}
+    promql_expr_test:
+      - expr: max by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 22m
+        exp_samples:
+          - {labels: '{alertname="LoggosAgentSilent",instance="restarting"}', value: 1}
+          - {labels: '{alertname="LoggosAgentSilent",instance="backing-off"}', value: 1}
+          - {labels: '{alertname="LoggosMirrorSilentOrBehind",instance="restarting"}', value: 1}
+          - {labels: '{alertname="LoggosMirrorSilentOrBehind",instance="backing-off"}', value: 1}
+          - {labels: '{alertname="LoggosLoadSilentOrBehind",instance="restarting"}', value: 1}
+          - {labels: '{alertname="LoggosLoadSilentOrBehind",instance="backing-off"}', value: 1}
+      - {expr: 'count_over_time(ALERTS{alertstate="firing",instance="deployed"}[1h])', eval_time: 55m, exp_samples: []}
+      - {expr: ALERTS, eval_time: 45m, exp_samples: []}
