@@ -1,6 +1,6 @@
 //! A consumer group's recent past: its commits, their pace, and its rebalances.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -24,6 +24,11 @@ pub struct GroupFacts {
     pub rebalances: u64,
     /// When the last one ended.
     pub rebalanced_at: Option<Timestamp>,
+    /// When the first one ended since the group was last empty or paused; `None` from versions up to 0.9.0.
+    pub consuming_since: Option<Timestamp>,
+    /// The topics in which it has commits, and to which none of its members subscribes.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub unsubscribed: BTreeSet<TopicName>,
     /// Since when it has no members.
     pub empty_since: Option<Timestamp>,
     /// The members that left last, oldest first.

@@ -22,6 +22,7 @@ const REASON_MAX: usize = 255;
 pub(crate) struct GroupActivity {
     rebalances: u64,
     rebalanced_at: Option<Timestamp>,
+    consuming_since: Option<Timestamp>,
     departures: VecDeque<Departure>,
     waiting_since: Option<Instant>,
 }
@@ -99,6 +100,12 @@ impl GroupActivity {
     pub(super) fn rebalanced(&mut self, at: Timestamp) {
         self.rebalances += 1;
         self.rebalanced_at = Some(at);
+        self.consuming_since.get_or_insert(at);
+    }
+
+    /// Notes that no member gets partitions, because the group is empty or paused.
+    pub(super) const fn stop_consuming(&mut self) {
+        self.consuming_since = None;
     }
 
     /// Records whether the group is waiting for a late member. If so, keeps the time at which the wait began.
@@ -125,6 +132,7 @@ impl GroupActivity {
         GroupFacts {
             rebalances: self.rebalances,
             rebalanced_at: self.rebalanced_at,
+            consuming_since: self.consuming_since,
             departures: self.departures.iter().cloned().collect(),
             awaited,
             ..GroupFacts::default()

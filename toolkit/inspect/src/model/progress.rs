@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 
-use loggos_protocol::facts::{Commit, NextRecord};
+use loggos_protocol::facts::{Commit, Departure, NextRecord};
 use loggos_protocol::ids::Timestamp;
 
 use super::group::{Group, PartitionLag};
@@ -29,6 +29,10 @@ const FIRST_PAUSE_KEPT_MS: i64 = 900_000;
 const BATCH_SPREAD_MS: i64 = 250;
 /// New members get time to start, until this many have left while the same record waited.
 const RESTARTS_MAX: usize = 3;
+/// So many departures while the same record waits need no other evidence. Coordinators remember no more.
+const CERTAIN_HANDOVERS: usize = 5;
+/// How long a departure counts as a handover: enough for those five at the default `max.poll.interval.ms`.
+const HANDOVER_KEPT_MS: i64 = 1_800_000;
 
 /// What it means that a partition's records have waited too long for a commit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,6 +48,8 @@ pub enum Verdict {
 pub struct Standstill {
     pub waited_ms: i64,
     pub verdict: Verdict,
+    /// Members keep leaving while the same record waits, so that the partition goes from one to the next.
+    pub keeps_changing_hands: bool,
 }
 
 pub fn stall_ms(group: &Group) -> i64 {
@@ -54,25 +60,78 @@ fn rebalanced_at(group: &Group) -> Option<Timestamp> {
     group.facts.as_ref()?.rebalanced_at
 }
 
+/// Since when the group has had members without a break, if its coordinator says so.
+pub fn consuming_since(group: &Group) -> Option<Timestamp> {
+    group.facts.as_ref()?.consuming_since
+}
+
+/// The latest rebalance that is known to have come before a commit.
+fn rebalance_before(group: &Group, commit: Commit) -> Option<Timestamp> {
+    [rebalanced_at(group), consuming_since(group)].into_iter().flatten().find(|at| *at <= commit.since)
+}
+
 /// For how long a record has waited without a commit, if that is too long.
 pub fn stalled_ms(group: &Group, row: &PartitionLag, now: Timestamp) -> Option<i64> {
-    let arrived = match row.next {
-        NextRecord::Found { .. } => arrival(row, now).filter(|at| *at <= now),
+    let has_record = match row.next {
+        NextRecord::Found { .. } => true,
         // A lag of 1 may be a transaction marker.
-        NextRecord::Unknown if row.lag > Some(1) => None,
-        _ => return None,
+        NextRecord::Unknown => row.lag > Some(1),
+        _ => false,
     };
-    let commit = known_commit(group, row);
-    let mut waiting_since = arrived.max(commit.map(|commit| commit.since));
-
-    // A consumer that crashes at the record again and again would otherwise always be starting.
-    let restarts = group.departures.iter().filter(|one| Some(one.at) > waiting_since).count();
-    if !group.members.is_empty() && restarts < RESTARTS_MAX {
-        waiting_since = waiting_since.max(rebalanced_at(group));
+    if !has_record {
+        return None;
     }
 
-    let waited = elapsed_ms(waiting_since?, now);
-    if waited >= allowed_ms(group, commit) { Some(waited) } else { None }
+    // A group that starts gets time for that, but a later rebalance doesn't end a standstill. A consumer that
+    // crashes at the record again and again would always be starting.
+    let mut since = waiting_since(group, row, now);
+    if !group.members.is_empty() && handovers(group, row, now).is_empty() {
+        // A partition without a commit may have come with the last rebalance.
+        let started = consuming_since(group).filter(|_| row.committed.is_some());
+        since = since.max(started.or_else(|| rebalanced_at(group)));
+    }
+
+    let waited = elapsed_ms(since?, now);
+    if waited >= allowed_ms(group, known_commit(group, row)) { Some(waited) } else { None }
+}
+
+/// Since when the next record has been the first without a commit.
+fn waiting_since(group: &Group, row: &PartitionLag, now: Timestamp) -> Option<Timestamp> {
+    let arrived = arrival(row, now).filter(|at| *at <= now);
+    arrived.max(known_commit(group, row).map(|commit| commit.since))
+}
+
+/// The members that have left while the next record waited, oldest first. There are none unless several have,
+/// and the record was overdue by then: all members of a healthy group leave when it is stopped.
+fn handovers<'a>(group: &'a Group, row: &PartitionLag, now: Timestamp) -> &'a [Departure] {
+    let since = waiting_since(group, row, now);
+    let departures = &group.departures[group.departures.partition_point(|one| Some(one.at) <= since)..];
+    let Some(last) = departures.last().filter(|_| departures.len() >= RESTARTS_MAX) else { return &[] };
+
+    let allowed = allowed_ms(group, known_commit(group, row));
+    if since.is_none_or(|since| elapsed_ms(since, last.at) >= allowed) { departures } else { &[] }
+}
+
+/// Whether members go on leaving while a partition stands still. A deployment ends, and its new members work.
+fn keeps_changing_hands(group: &Group, row: &PartitionLag, verdict: Verdict, now: Timestamp) -> bool {
+    let handovers = handovers(group, row, now);
+    let recent = &handovers[handovers.partition_point(|one| elapsed_ms(one.at, now) >= HANDOVER_KEPT_MS)..];
+    let [first, .., last] = recent else { return false };
+
+    // A partition that is committed only now and then may sit out a whole deployment.
+    let usual_ms = pause_ms(group, row, now).saturating_mul(2);
+    if waiting_since(group, row, now).is_some_and(|since| elapsed_ms(since, now) < usual_ms) {
+        return false;
+    }
+
+    // Each handover delays the other partitions too, so that the member can seem busy with their backlogs.
+    let is_stuck = verdict == Verdict::Stuck && !group.members.is_empty();
+    let is_long = elapsed_ms(first.at, last.at) >= stall_ms(group).saturating_mul(CERTAIN_STALLS);
+    let needed = if is_stuck || is_long { RESTARTS_MAX } else { CERTAIN_HANDOVERS };
+
+    let turns = recent.windows(2).map(|pair| elapsed_ms(pair[0].at, pair[1].at));
+    let next_due_ms = stall_ms(group).saturating_add(turns.max().unwrap_or(0).saturating_mul(2));
+    recent.len() >= needed && elapsed_ms(last.at, now) < next_due_ms
 }
 
 /// Without facts, a commit's time is when we first saw it, which matters only if a consumer might commit.
@@ -115,7 +174,7 @@ pub fn is_recent(group: &Group, row: &PartitionLag, now: Timestamp) -> bool {
         .is_some_and(|commit| elapsed_ms(commit.since, now) < allowed_ms(group, Some(commit)).max(pause))
 }
 
-/// What one member has done in all its partitions.
+/// What one member, or the whole group, has done in all its partitions.
 #[derive(Default)]
 struct Work {
     lag: i64,
@@ -127,6 +186,24 @@ struct Work {
     batches: BTreeMap<Timestamp, i64>,
 }
 
+impl Work {
+    fn add(&mut self, group: &Group, row: &PartitionLag, now: Timestamp) {
+        self.lag = self.lag.saturating_add(row.lag.unwrap_or(0));
+        self.pause_ms = self.pause_ms.max(pause_ms(group, row, now));
+
+        // Without facts, an offset that was seen only once may be of any age.
+        let commit =
+            backlog_commit(group, row, now).filter(|one| group.facts.is_some() || one.interval_ms > 0);
+        self.backlog_commit = self.backlog_commit.into_iter().chain(commit).max_by_key(|one| one.since);
+        if let Some(commit) = row.commit
+            && let Some(step) = step(group, row)
+        {
+            let batch = self.batches.entry(commit.since).or_default();
+            *batch = batch.saturating_add(step);
+        }
+    }
+}
+
 /// The standstill of each of a group's partitions.
 pub fn standstills(group: &Group, now: Timestamp) -> Vec<Option<Standstill>> {
     let waits: Vec<_> = group.partitions.iter().map(|row| stalled_ms(group, row, now)).collect();
@@ -135,29 +212,21 @@ pub fn standstills(group: &Group, now: Timestamp) -> Vec<Option<Standstill>> {
     }
 
     let mut members: BTreeMap<Option<&str>, Work> = BTreeMap::new();
+    let mut all = Work::default();
     for row in &group.partitions {
-        let work = members.entry(row.member.as_deref()).or_default();
-        work.lag = work.lag.saturating_add(row.lag.unwrap_or(0));
-        work.pause_ms = work.pause_ms.max(pause_ms(group, row, now));
-
-        // Without facts, an offset that was seen only once may be of any age.
-        let commit =
-            backlog_commit(group, row, now).filter(|one| group.facts.is_some() || one.interval_ms > 0);
-        work.backlog_commit = work.backlog_commit.into_iter().chain(commit).max_by_key(|one| one.since);
-        if let Some(commit) = row.commit
-            && let Some(step) = step(group, row)
-        {
-            let batch = work.batches.entry(commit.since).or_default();
-            *batch = batch.saturating_add(step);
-        }
+        members.entry(row.member.as_deref()).or_default().add(group, row, now);
+        all.add(group, row, now);
     }
 
+    // A member that has just got a partition has no habit in it yet, so the group's counts.
+    let has_rebalanced = rebalanced_at(group).is_some_and(|at| elapsed_ms(at, now) < stall_ms(group));
     let standstill = |(row, waited): (&PartitionLag, Option<i64>)| {
         let waited_ms = waited?;
-        Some(Standstill {
-            waited_ms,
-            verdict: verdict(group, row, &members[&row.member.as_deref()], waited_ms, now),
-        })
+        let is_between_members = if row.member.is_some() { has_rebalanced } else { !group.is_stable() };
+        let work = if is_between_members { &all } else { &members[&row.member.as_deref()] };
+        let verdict = verdict(group, row, work, waited_ms, now);
+        let keeps_changing_hands = keeps_changing_hands(group, row, verdict, now);
+        Some(Standstill { waited_ms, verdict, keeps_changing_hands })
     };
     group.partitions.iter().zip(waits).map(standstill).collect()
 }
@@ -167,7 +236,7 @@ pub fn standstills(group: &Group, now: Timestamp) -> Vec<Option<Standstill>> {
 fn pause_ms(group: &Group, row: &PartitionLag, now: Timestamp) -> i64 {
     let first =
         row.commit.filter(|one| one.interval_ms == 0 && elapsed_ms(one.since, now) < FIRST_PAUSE_KEPT_MS);
-    let first = first.zip(rebalanced_at(group)).map(|(commit, at)| elapsed_ms(at, commit.since));
+    let first = first.and_then(|commit| Some(elapsed_ms(rebalance_before(group, commit)?, commit.since)));
     let first = first.filter(|pause| *pause <= CHECKPOINT_INTERVAL_MAX_MS);
     first.unwrap_or(0).max(row.pace.map_or(0, |pace| pace.pause_ms))
 }
@@ -176,7 +245,7 @@ fn pause_ms(group: &Group, row: &PartitionLag, now: Timestamp) -> i64 {
 fn step(group: &Group, row: &PartitionLag) -> Option<i64> {
     let step = match row.pace?.step {
         // A first commit from before the members joined was made by a tool.
-        0 if row.commit?.since >= rebalanced_at(group)? => {
+        0 if rebalance_before(group, row.commit?).is_some() => {
             row.committed?.raw().saturating_sub(row.first?.raw())
         }
         step => step,
@@ -193,7 +262,8 @@ fn verdict(group: &Group, row: &PartitionLag, work: &Work, waited_ms: i64, now: 
     }
 
     // Without a pace or a member there is no habit to compare with, so the standstill alone decides.
-    if row.pace.is_none() || row.member.is_none() {
+    let is_abandoned = row.member.is_none() && (group.members.is_empty() || group.is_stable());
+    if row.pace.is_none() || is_abandoned {
         return Verdict::Stuck;
     }
 

@@ -44,6 +44,8 @@ struct Stalled<'a> {
     queued: Vec<&'a PartitionLag>,
     /// The other stalled partitions that have a committed offset, or that nobody reads.
     halted: Vec<&'a PartitionLag>,
+    /// The partitions that keep changing hands, each with the time that its record has waited.
+    changing_hands: Vec<(&'a PartitionLag, i64)>,
 }
 
 /// Sets a group's findings, and the reason of each partition.
@@ -59,7 +61,7 @@ pub fn diagnose(group: &mut Group, now: Timestamp) {
     };
     let suspects = Suspects::new(group, &standstills);
 
-    let mut stalled = Stalled { queued: Vec::new(), halted: Vec::new() };
+    let mut stalled = Stalled { queued: Vec::new(), halted: Vec::new(), changing_hands: Vec::new() };
     let mut reasons = Vec::new();
     // Each transaction has one finding, however many partitions it holds back.
     let mut by_cause: BTreeMap<(Kind, Option<i64>), Vec<_>> = BTreeMap::new();
@@ -76,6 +78,11 @@ pub fn diagnose(group: &mut Group, now: Timestamp) {
             stalled.queued.push(row);
         } else if standstill.is_some() && (row.committed.is_some() || group.members.is_empty()) {
             stalled.halted.push(row);
+        }
+        if let Some(Standstill { waited_ms, keeps_changing_hands: true, .. }) = standstill
+            && awaits_commit(group, row, now)
+        {
+            stalled.changing_hands.push((row, waited_ms));
         }
 
         for finding in found {
@@ -168,8 +175,11 @@ fn explain(
         return Some(finding);
     }
 
-    let Standstill { waited_ms, verdict } = standstill?;
+    let Standstill { waited_ms, verdict, .. } = standstill?;
     if row.member.is_none() && !row.is_shared {
+        if verdict == Verdict::Stuck && !group.is_stable() {
+            return stuck_in_rebalance(group, row, waited_ms, now);
+        }
         return unassigned(group, row);
     }
 
@@ -239,6 +249,33 @@ fn beyond_the_end(row: &PartitionLag) -> Option<Finding> {
                   the offset is from another cluster, and the group skips all records up to it unless you reset it.";
     let fix = Fix::SetOffset { partition: row.id.clone(), offset: end };
     Some(Finding::new(Warning, Kind::OffsetOutOfRange, message, remedy).with([fix]))
+}
+
+/// Whether only a member's commit is missing for a partition that stands still to go on.
+fn awaits_commit(group: &Group, row: &PartitionLag, now: Timestamp) -> bool {
+    let is_unsubscribed =
+        group.facts.as_ref().is_some_and(|facts| facts.unsubscribed.contains(&row.id.topic));
+    let has_other_cause = row.outage.is_some()
+        || open_transaction(row, now).is_some()
+        || pause::dropped_commit(group, row).is_some();
+    row.committed.is_some() && !group.is_share() && !is_unsubscribed && !has_other_cause
+}
+
+/// No member holds the partition, so no skip is offered.
+fn stuck_in_rebalance(group: &Group, row: &PartitionLag, waited_ms: i64, now: Timestamp) -> Option<Finding> {
+    if progress::consuming_since(group).is_none() || !awaits_commit(group, row, now) {
+        return None;
+    }
+
+    let message = format!(
+        "The committed offset of {} has stayed at {} for {}, and the group is rebalancing.",
+        row.id,
+        row.committed?,
+        duration(waited_ms)
+    );
+    let remedy =
+        "See the members' logs. One that takes longer than max.poll.interval.ms loses its partitions.";
+    Some(Finding::new(Warning, Kind::NotCommitting, message, remedy))
 }
 
 fn unassigned(group: &Group, row: &PartitionLag) -> Option<Finding> {
@@ -442,8 +479,31 @@ fn has_timed_out(departure: &Departure) -> bool {
         || reason.starts_with(POLL_TIMEOUT_EXPIRED)
 }
 
+fn members_leaving(group: &Group, stalled: &Stalled<'_>, now: Timestamp) -> Option<Finding> {
+    changing_hands(group, stalled, now).or_else(|| timing_out(group, now))
+}
+
+/// librdkafka gives no reason when it leaves after `max.poll.interval.ms`, so only the standstill shows that.
+fn changing_hands(group: &Group, stalled: &Stalled<'_>, now: Timestamp) -> Option<Finding> {
+    let (row, waited_ms) = stalled.changing_hands.iter().max_by_key(|(_, waited_ms)| *waited_ms)?;
+    let last = group.departures.last()?;
+    let reason = if last.reason.is_empty() { String::new() } else { format!(" (\"{}\")", last.reason) };
+    let message = format!(
+        "{} keeps changing hands, and its record {} has waited {} for a commit. The last member to leave was \
+         {}{reason}, {} ago.",
+        row.id,
+        row.next_offset()?,
+        duration(*waited_ms),
+        last.client,
+        elapsed(last.at, now)
+    );
+    let remedy = "If that record or its batch takes longer than max.poll.interval.ms, raise that limit or \
+                  poll fewer records. If the members crash, see their logs.";
+    Some(Finding::new(Warning, Kind::MembersLeaving, message, remedy))
+}
+
 /// Only timeouts count, because members also leave cleanly in every deployment.
-fn members_leaving(group: &Group, _: &Stalled<'_>, now: Timestamp) -> Option<Finding> {
+fn timing_out(group: &Group, now: Timestamp) -> Option<Finding> {
     let is_recent_timeout = |one: &&Departure| has_timed_out(one) && elapsed_ms(one.at, now) < TIMEOUTS_MS;
     let timeouts = Vec::from_iter(group.departures.iter().filter(is_recent_timeout));
     if timeouts.len() < TIMEOUTS_MIN {

@@ -339,7 +339,103 @@ fn membership_problems_are_explained() {
     check(spare, &[], "1 of 2 members has nothing to do");
     let crashing =
         group(|group, _, facts| (group.departures, facts.rebalanced_at) = (departures(""), Some(ago(1))));
-    check(crashing, &["not_committing"], "Record 10");
+    check(crashing, &["members_leaving", "not_committing"], "Record 10");
+}
+
+/// Takes the partition from its member, as a rebalance does.
+fn begin_rebalance(group: &mut Group, row: &mut PartitionLag) {
+    group.summary.state = "PreparingRebalance".to_owned();
+    (row.member, row.client) = (None, None);
+}
+
+#[test]
+fn a_rebalance_does_not_end_a_standstill_but_a_start_does() {
+    let consuming_for = |seconds, is_rebalancing| {
+        group(|group, row, facts| {
+            (facts.consuming_since, facts.rebalanced_at) = (Some(ago(seconds)), Some(ago(1)));
+            if is_rebalancing {
+                begin_rebalance(group, row);
+            }
+        })
+    };
+
+    for is_rebalancing in [false, true] {
+        check(consuming_for(900, is_rebalancing), &["not_committing"], "stayed at 10 for 6 min");
+        assert!(consuming_for(1, is_rebalancing).summary.findings.is_empty());
+    }
+}
+
+#[test]
+fn a_partition_that_keeps_changing_hands_has_one_reason_in_every_phase() {
+    type Phase = fn(&mut Group, &mut PartitionLag);
+    let phases: [Phase; 3] = [
+        |_, _| {},
+        begin_rebalance,
+        |group, row| {
+            begin_rebalance(group, row);
+            group.members.clear();
+        },
+    ];
+
+    for phase in phases {
+        let last_left = |seconds: i64| {
+            group(|group, row, facts| {
+                let leave = |turn: i64| Departure { at: ago(seconds + 9 * turn), ..Departure::default() };
+                group.departures = (0..5).rev().map(leave).collect();
+                facts.rebalanced_at = Some(ago(seconds));
+                // No other evidence.
+                (row.commit, row.pace) = (Some(Commit::new(TEN, ago(200))), pace(1000, 0));
+                phase(group, row);
+            })
+        };
+
+        let findings = last_left(5).summary.findings;
+        let finding = findings.iter().find(|one| one.kind.name() == "members_leaving").expect("the finding");
+        assert!(finding.message.starts_with("orders-0 keeps changing hands, and its record 10"));
+        assert!(finding.remedy.contains("max.poll.interval.ms"));
+        assert!(!reasons(&last_left(60)).contains("members_leaving"), "the members have stopped leaving");
+    }
+}
+
+#[test]
+fn a_deployment_blames_no_partition_that_is_slow_queued_or_no_longer_read() {
+    type Change = fn(&mut Group, &mut PartitionLag, &mut GroupFacts);
+    let cases: [(&str, Change); 4] = [
+        ("rare commits, and many members", |group, row, _| {
+            row.pace = pace(1, 300);
+            group.departures.extend([20, 10].map(|age| Departure { at: ago(age), ..Departure::default() }));
+        }),
+        ("a slow record", |_, row, _| {
+            row.commit = Some(Commit::new(TEN, ago(200)));
+            row.next = NextRecord::Found { offset: TEN, timestamp: ago(100) };
+        }),
+        ("another member's backlog", |group, row, _| {
+            let commit = Some(Commit::new(TEN, ago(2)));
+            group.partitions.push(PartitionLag {
+                commit,
+                member: Some("other".to_owned()),
+                ..sibling(row, 1)
+            });
+        }),
+        ("a topic that was given up", |_, row, facts| {
+            facts.unsubscribed.insert(row.id.topic.clone());
+            row.member = None;
+        }),
+    ];
+
+    for (case, change) in cases {
+        for is_rebalancing in [false, true] {
+            let deployed = group(|group, row, facts| {
+                group.departures = departures("");
+                (facts.consuming_since, facts.rebalanced_at) = (Some(ago(900)), Some(ago(1)));
+                change(group, row, facts);
+                if is_rebalancing {
+                    begin_rebalance(group, row);
+                }
+            });
+            assert!(reasons(&deployed).is_empty(), "{case}: {:?}", deployed.summary.findings);
+        }
+    }
 }
 
 #[test]

@@ -35,6 +35,13 @@ impl GroupCoordinator {
             facts.commits.entry(topic).or_default().insert(partition, commit);
         }
 
+        if !group.machine.is_empty()
+            && let Some(subscribed) = group.machine.subscribed_topics()
+        {
+            facts.unsubscribed =
+                facts.commits.keys().filter(|topic| !subscribed.contains(*topic)).cloned().collect();
+        }
+
         let dropped = group.resets.dropped_advances(|partition| self.stored_offset(group, partition));
         for ((topic, partition), offset) in dropped {
             facts.dropped_commits.entry(topic.clone()).or_default().insert(*partition, offset);
