@@ -24,8 +24,9 @@ use super::registry::{Session, Tree};
 use super::scheduler::{Chance, Tasks};
 use super::world::{TOPIC, view};
 
-const MEMORY: u64 = 1 << 20;
-const LIMIT: OffsetUsage = OffsetUsage { count: usize::MAX, bytes: MEMORY as usize / 4 };
+const MEMORY: u64 = 4 << 20;
+/// So tiny a server gives its offsets a sixteenth.
+const LIMIT: OffsetUsage = OffsetUsage { count: usize::MAX, bytes: MEMORY as usize / 16 };
 const CLIENTS: usize = 8;
 
 /// A broker's successive processes, and the registry that outlives them.
