@@ -8,7 +8,7 @@ pub const MISSED_DELETIONS: &str = "deleted keys may look alive: compaction has 
     within delete.retention.ms, and so perhaps tombstones; --rewind beginning reloads the current state";
 const MISSED_RECORDS: &str = "the output may lack records: the offsets named above were deleted before they \
     were loaded; load more often, or raise the topic's retention";
-const STRANDED_FILES: &str = "records expired or were skipped during a --rewind, and the output may lack them; \
+const STRANDED_FILES: &str = "records were skipped or expired during a --rewind, and the output may lack them; \
     they are in the _*.rewound files named above: take what you need from those, and move them away";
 
 #[derive(Clone, Debug, Default)]
