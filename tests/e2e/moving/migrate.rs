@@ -191,6 +191,10 @@ fn a_share_group_blocks_a_promotion_until_its_start_is_set_and_never_the_way_bac
     let reset = "group reset-offsets workers --share --topic jobs:0 --to-offset 1 --execute";
     promote("--groups billing", 1, &["no topic was promoted", reset, "--ignore-share-group mailers"]);
 
+    // A worker that joins too early begins at the end too.
+    it.change(new, "group reset-offsets workers --share --topic jobs --to-latest --execute");
+    promote("--topics jobs", 1, &["starts at 2 in the new cluster", reset]);
+
     it.change(new, reset);
     promote("--topics jobs", 0, &["opened 1 topic"]);
     assert_eq!(Move::tool(new, "consume jobs --share workers --max 1"), "waiting\n");

@@ -179,7 +179,7 @@ async fn attempt(
     // Share groups come after the copying, because a start can be set only within a copy's records. They
     // never hold up the way back, which may be urgent.
     let queues = match direction {
-        Direction::Forward => share_groups::readiness(migration, topics, options.ignore_members).await?,
+        Direction::Forward => share_groups::readiness(migration, &target, options.ignore_members).await?,
         Direction::Back => Readiness::default(),
     };
     check(queues.blockers)?;
@@ -194,7 +194,10 @@ async fn attempt(
     ));
     let heading = format!("groups whose offsets were changed in {}, and stay so", to.name);
     output::section(&heading, checks::groups_moved(&last.groups, &target.groups));
-    output::section("share groups that start elsewhere in the new cluster, and stay so", queues.differences);
+    output::section(
+        "share groups that start earlier in the new cluster, and so repeat jobs",
+        queues.differences,
+    );
     Ok(Verified { source: last, target })
 }
 

@@ -37,6 +37,13 @@ pub enum Finding {
         reset_command(.group, .partition, .start.as_ref())
     )]
     NoShareStart { group: GroupId, partition: TopicPartition, start: Option<Offset> },
+    #[error(
+        "share group {group} starts at {new} in the new cluster, after the jobs of {partition} that wait from \
+         {old} on. If its workers have run those jobs there, pass --ignore-share-group {group}; otherwise stop \
+         them, and run `{}` there",
+        reset_command(.group, .partition, Some(.old))
+    )]
+    LateShareStart { group: GroupId, partition: TopicPartition, old: Offset, new: Offset },
     #[error("share group {0} can't be checked: {1}; --ignore-share-group {0} leaves it out")]
     UnreadableShareGroup(GroupId, String),
     #[error(

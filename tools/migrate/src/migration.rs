@@ -42,8 +42,8 @@ pub struct MigrationOptions {
     #[arg(long, value_enum, value_name = "WHAT,...", value_delimiter = ',')]
     skip: Vec<Skip>,
 
-    /// Promote this share group's topics although it has no start in the new cluster, so that its workers
-    /// skip the waiting jobs; may be given several times
+    /// Promote this share group's topics without checking that its workers get the waiting jobs in the new
+    /// cluster; may be given several times
     #[arg(long, value_name = "GROUP")]
     ignore_share_group: Vec<String>,
 }

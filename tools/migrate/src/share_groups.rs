@@ -12,7 +12,7 @@ use crate::error::MigrateError;
 use crate::finding::Finding;
 use crate::groups;
 use crate::migration::Migration;
-use crate::model::Names;
+use crate::model::Snapshot;
 use crate::side::{IN_FLIGHT, Side};
 
 /// A share group's partitions, each with its start offset unless no fetch has resolved that yet.
@@ -31,7 +31,7 @@ struct ShareGroup {
 pub struct Readiness {
     /// What keeps the topics from being promoted.
     pub blockers: Vec<Finding>,
-    /// The starts that differ between the clusters. Workers that have moved already cause that too.
+    /// The starts that are earlier in the new cluster, so that finished jobs run again.
     pub differences: Vec<String>,
 }
 
@@ -49,7 +49,13 @@ impl Readiness {
                     let (group, partition) = (id.clone(), partition.clone());
                     self.blockers.push(Finding::NoShareStart { group, partition, start });
                 }
-                (Some(old), Some(new)) if old != new => {
+                // A worker that has joined too early has begun at the end. The offsets can't tell that from a
+                // worker that has run the jobs, so the user must.
+                (Some(old), Some(new)) if new > old => {
+                    let (group, partition) = (id.clone(), partition.clone());
+                    self.blockers.push(Finding::LateShareStart { group, partition, old, new });
+                }
+                (Some(old), Some(new)) if new < old => {
                     self.differences.push(format!("{id} in {partition}: at {new} instead of {old}"));
                 }
                 _ => {}
@@ -58,16 +64,16 @@ impl Readiness {
     }
 }
 
-/// Checks the old cluster's share groups of `topics`, except those that the user has left out by name.
+/// Checks the old cluster's share groups of the topics in `copies`, except those that are left out by name.
 pub async fn readiness(
     migration: &Migration<'_>,
-    topics: &Names,
+    copies: &Snapshot,
     ignore_members: bool,
 ) -> Result<Readiness, MigrateError> {
     let mut listed = groups::list(&migration.old).await?;
     listed.retain(|group| groups::is_share(group) && !migration.ignores_share_group(&group.id));
 
-    let each = stream::iter(&listed).map(|listing| read(migration, listing, topics, ignore_members));
+    let each = stream::iter(&listed).map(|listing| read(migration, listing, copies, ignore_members));
     let outcomes: Vec<_> = each.buffered(IN_FLIGHT).collect().await;
 
     let mut readiness = Readiness::default();
@@ -85,7 +91,7 @@ pub async fn readiness(
 async fn read(
     migration: &Migration<'_>,
     listing: &GroupListing,
-    topics: &Names,
+    copies: &Snapshot,
     ignore_members: bool,
 ) -> Result<ShareGroup, MigrateError> {
     let old = &migration.old;
@@ -96,22 +102,30 @@ async fn read(
     if !ignore_members && GroupState::from_name(&listing.state) != Some(GroupState::Empty) {
         let members = old.retrying(|| old.admin.describe_group(id)).await?.members;
         let mut assigned = members.iter().flat_map(|member| &member.partitions);
-        has_members = assigned.any(|partition| topics.contains(&partition.topic));
+        has_members = assigned.any(|partition| copies.topics.contains_key(&partition.topic));
     }
 
-    let old_starts = starts(old, id, topics).await?;
+    let old_starts = starts(old, id, copies).await?;
     if old_starts.is_empty() {
         return Ok(ShareGroup { has_members, ..ShareGroup::default() });
     }
 
-    let new_starts = starts(&migration.new, id, topics).await?;
+    let new_starts = starts(&migration.new, id, copies).await?;
     Ok(ShareGroup { has_members, old_starts, new_starts })
 }
 
-async fn starts(side: &Side, id: &GroupId, topics: &Names) -> Result<Starts, MigrateError> {
-    let mut offsets = side.retrying(|| side.admin.share_group_offsets(id)).await?;
-    offsets.retain(|partition, _| topics.contains(&partition.topic));
-    Ok(offsets.into_iter().map(|(partition, offset)| (partition, offset.start)).collect())
+/// A group's starts in the partitions of `copies`. No job waits before a copy's log start, so an earlier
+/// start counts as that offset.
+async fn starts(side: &Side, id: &GroupId, copies: &Snapshot) -> Result<Starts, MigrateError> {
+    let offsets = side.retrying(|| side.admin.share_group_offsets(id)).await?;
+
+    let mut starts = Starts::new();
+    for (partition, offset) in offsets {
+        let Some(topic) = copies.topics.get(&partition.topic) else { continue };
+        let log_start = topic.partitions.get(&partition).map_or(Offset::ZERO, |copy| copy.start);
+        starts.insert(partition, offset.start.map(|start| start.max(log_start)));
+    }
+    Ok(starts)
 }
 
 #[cfg(test)]
@@ -133,14 +147,22 @@ mod tests {
     }
 
     #[test]
-    fn each_partition_needs_a_start_and_another_start_is_only_named() {
-        let found = judge(&[Some(1), Some(2), Some(3), None], &[Some(1), Some(9), None], false);
-        assert_eq!(found.differences, ["workers in jobs-1: at 9 instead of 2"]);
+    fn each_partition_needs_a_start_and_an_earlier_start_is_only_named() {
+        let found = judge(&[Some(1), Some(2), Some(3), None], &[Some(1), Some(0), None], false);
+        assert_eq!(found.differences, ["workers in jobs-1: at 0 instead of 2"]);
 
         let [known, unresolved] = &found.blockers[..] else { panic!("{found:?}") };
         assert!(known.to_string().contains("--topic jobs:2 --to-offset 3 --execute"), "{known}");
         assert!(unresolved.to_string().contains("--topic jobs:3 --to-earliest --execute"), "{unresolved}");
         assert!(!known.is_transient());
+    }
+
+    #[test]
+    fn a_start_after_the_waiting_jobs_blocks() {
+        let found = judge(&[Some(2)], &[Some(9)], false);
+        let [late] = &found.blockers[..] else { panic!("{found:?}") };
+        assert!(late.to_string().contains("--topic jobs:0 --to-offset 2 --execute"), "{late}");
+        assert!(!late.is_transient());
     }
 
     #[test]
