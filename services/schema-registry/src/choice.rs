@@ -26,6 +26,10 @@ impl fmt::Display for Usage {
     }
 }
 
+/// Why an id of another topic's subject may mean another schema.
+pub const OF_OTHER_TOPIC: &str = "its id is ambiguous, since only another topic's subject has it; name the \
+    producer's registry in --schema-registry, or register the schema for this topic";
+
 /// How a subject relates to a topic's keys, or to its values; the closest first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Relation {
@@ -60,6 +64,13 @@ fn is_prefixed(copy: &str, original: &str) -> bool {
     copy.strip_suffix(original).is_some_and(|prefix| prefix.ends_with('.'))
 }
 
+/// The topic of `subject`, if that is the topic of `own` without a mirror's prefix, in the default context.
+pub fn unprefixed_topic<'a>(subject: &'a str, own: &str) -> Option<&'a str> {
+    let (original, _) = subject.rsplit_once('-')?;
+    let (topic, _) = own.rsplit_once('-')?;
+    is_prefixed(topic, original).then_some(original)
+}
+
 /// Tells `orders-shop.Order`, which belongs to a topic, from a freely chosen subject such as `page-view`.
 fn is_record_name(name: &str) -> bool {
     name.rsplit('.').next().is_some_and(|unqualified| unqualified.starts_with(char::is_uppercase))
@@ -92,10 +103,7 @@ pub fn choose(candidates: &[(&str, Guid)], own: &str, usage: Usage) -> Option<(u
     } else if relation > Relation::Mirrored && usage == Usage::LongKey {
         Some("its eight bytes may be a number, since the topic's own subject lacks its id")
     } else if relation >= Relation::OtherTopic {
-        Some(
-            "its id is ambiguous, since only another topic's subject has it; name the producer's registry \
-             in --schema-registry, or register the schema for this topic",
-        )
+        Some(OF_OTHER_TOPIC)
     } else {
         None
     };

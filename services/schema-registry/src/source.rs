@@ -11,7 +11,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::OnceCell;
 
-use crate::choice::{Usage, choose};
+use crate::choice::{OF_OTHER_TOPIC, Usage, choose, unprefixed_topic};
 use crate::error::Error;
 use crate::model::{NewSchema, Stored};
 use crate::remote::{Remote, RemoteError, parse_response, path_segment};
@@ -126,6 +126,13 @@ impl Source {
             Some((SchemaId::Id(id), usage)) => api.by_id(id, subject, usage).await?,
         };
 
+        let ambiguity = match (ambiguity, self, json.subject.as_deref()) {
+            (None, Self::Cluster(store, _), Some(found)) => {
+                ambiguity_by_prefix(store, id, found, subject).await?.map(str::to_owned)
+            }
+            (ambiguity, ..) => ambiguity,
+        };
+
         let context = subject::context(json.subject.as_deref().unwrap_or(subject)).to_owned();
         let stored = Stored::new(&context, json).map_err(Error::from)?;
         Ok(Resolved { id: stored.id, context, schema: Arc::new(api.parse(&stored).await?), ambiguity })
@@ -145,10 +152,31 @@ async fn stored(
         None => (store.latest(subject, rights).await?, None),
     };
 
+    let ambiguity = match ambiguity {
+        None => ambiguity_by_prefix(store, id, &version.subject, subject).await?,
+        ambiguity => ambiguity,
+    };
+
     let id = version.schema.id;
     let context = version.schema.context.clone();
     let schema = store.compute(store.state(), move |view| (view.parsed)(&version.schema)).await?;
     Ok(Resolved { id, context, schema, ambiguity: ambiguity.map(str::to_owned) })
+}
+
+/// Judges an id that a cluster's own registry has `found` under the topic's name without a mirror's prefix.
+/// Where the cluster has a topic of that name, the subject belongs to that topic, and not to the copy.
+async fn ambiguity_by_prefix(
+    store: &Store,
+    id: Option<(SchemaId, Usage)>,
+    found: &str,
+    own: &str,
+) -> Result<Option<&'static str>, Error> {
+    let (Some((SchemaId::Id(_), _)), Some(topic)) = (id, unprefixed_topic(found, own)) else {
+        return Ok(None);
+    };
+
+    let is_of_other_topic = store.may_have_topic(&TopicName::from(topic)).await?;
+    Ok(is_of_other_topic.then_some(OF_OTHER_TOPIC))
 }
 
 /// A way to Confluent's API.

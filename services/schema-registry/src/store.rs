@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use loggos_boxed::boxed;
-use loggos_client::{ClientError, Cluster, ErrorCode};
+use loggos_client::{ClientError, Cluster, ErrorCode, TopicName};
 use loggos_schema::{Guid, Schema, SchemaId, Strictness};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
@@ -144,6 +144,17 @@ impl Store {
             *kept = (self.0.connect)().map(|cluster| (cluster, Instant::now()));
         }
         kept.as_ref().map(|(cluster, _)| Topic(cluster.clone())).ok_or(ClientError::Closed)
+    }
+
+    /// Whether the cluster may have a topic of this name. A topic that is closed to the user counts.
+    pub(crate) async fn may_have_topic(&self, name: &TopicName) -> Result<bool, Error> {
+        let failed = |error: ClientError| unavailable(Some(error));
+        let Topic(cluster) = self.topic().map_err(failed)?;
+        let metadata = attempt(cluster.refresh_now(std::slice::from_ref(name))).await.map_err(failed)?;
+        Ok(metadata
+            .topics
+            .get(name)
+            .is_some_and(|topic| topic.error != ErrorCode::UNKNOWN_TOPIC_OR_PARTITION))
     }
 
     /// Prepares another attempt after a failure, unless that would be futile.

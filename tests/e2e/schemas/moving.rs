@@ -76,10 +76,16 @@ fn a_mirror_names_the_schemas_that_it_leaves_and_another_topics_id_is_ambiguous(
         scratch.run(&format!("consume views -e {flags} -b {to}"), 0, &["its id is ambiguous"]);
     }
 
+    // The target's own topic `views` gives the id another meaning than the copy `eu.views` has for it.
+    assert_eq!(Schemas::of(&analysis).register("views-value", &record("Invoice", ["cents"])), 1);
+    scratch.run(&format!("consume eu.views -e --decode -b {to}"), 0, &["its id is ambiguous"]);
+
     let registry = format!("http://{}", live.addresses().http);
-    let line =
-        loggos_ok(&["consume", "views", "-e", "--decode", "-J", "--schema-registry", &registry, "-b", &to]);
-    assert!(line.contains(r#"{"millis":250}"#) && !line.contains("value_error"), "{line}");
+    for topic in ["views", "eu.views"] {
+        let line =
+            loggos_ok(&["consume", topic, "-e", "--decode", "-J", "--schema-registry", &registry, "-b", &to]);
+        assert!(line.contains(r#"{"millis":250}"#) && !line.contains("value_error"), "{line}");
+    }
 }
 
 #[test]
