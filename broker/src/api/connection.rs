@@ -8,7 +8,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use loggos_budget::Lane;
-use loggos_protocol::kafka::StrBytes;
+use loggos_protocol::kafka::{ApiKey, StrBytes};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -42,6 +42,10 @@ pub struct ApiConnection {
     /// Whether this broker, being cut off from the cluster, has sent a response that should make the client
     /// switch to another broker.
     pub(super) is_sent_away: AtomicBool,
+    /// Whether the client has sent AddPartitionsToTxn, and so names topics in its Metadata requests.
+    pub(super) has_added_partitions: AtomicBool,
+    /// Whether the connection is to be closed once the response to AddOffsetsToTxn has been sent.
+    pub(super) closes_after_add_offsets: AtomicBool,
     /// Whether the client has fetched with a rack id, and so may be reading from a follower.
     pub(super) is_rack_consumer: AtomicBool,
     /// Whether a Produce request has waited for a slow codec, which the next one will probably do too.
@@ -83,6 +87,8 @@ impl ApiConnection {
             client: Arc::default(),
             knows_silent: KnownSilences::default(),
             is_sent_away: AtomicBool::new(false),
+            has_added_partitions: AtomicBool::new(false),
+            closes_after_add_offsets: AtomicBool::new(false),
             is_rack_consumer: AtomicBool::new(false),
             has_slow_codec: AtomicBool::new(false),
             order: RequestOrder::default(),
@@ -124,6 +130,12 @@ impl ApiConnection {
     pub fn set_identity(&self, identity: ClientIdentity) {
         self.client.set_user(identity.principal.to_string());
         *self.login.lock() = ConnectionLogin { identity: Arc::new(identity), access: None };
+    }
+
+    /// Whether the connection is to be closed after the response to a request with `key`.
+    #[inline]
+    pub(crate) fn closes_after(&self, key: ApiKey) -> bool {
+        key == ApiKey::AddOffsetsToTxn && self.closes_after_add_offsets.load(Ordering::Relaxed)
     }
 
     pub(super) fn note_slow_codec(&self) {

@@ -16,13 +16,13 @@
 //! fetching from a dead follower for as long as Metadata lists that broker, because of a race in librdkafka
 //! that the `fetch::redirect` module describes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use loggos_client::connection::Connection;
-use loggos_protocol::ids::BrokerId;
+use loggos_protocol::ids::{BrokerId, ProducerId};
 use loggos_protocol::kafka::messages::MetadataRequest;
 use parking_lot::Mutex;
 
@@ -65,6 +65,8 @@ struct KnownBroker {
     /// When the broker left the cluster; `None` while it is live.
     left: Option<Instant>,
     is_silent: bool,
+    /// The transactional producers that have been made to look up a group of this silent broker again.
+    redirected: BTreeSet<ProducerId>,
 }
 
 impl KnownBroker {
@@ -115,7 +117,9 @@ impl DepartedBrokers {
 
         for (id, broker) in &view.brokers {
             if known.get(id).is_none_or(|one| one.left.is_some() || one.broker != *broker) {
-                known.insert(*id, KnownBroker { broker: broker.clone(), left: None, is_silent: false });
+                let redirected = BTreeSet::new();
+                let live = KnownBroker { broker: broker.clone(), left: None, is_silent: false, redirected };
+                known.insert(*id, live);
             }
         }
         left
@@ -152,6 +156,23 @@ impl DepartedBrokers {
         known.0.load(Ordering::Acquire) < silences
             && known.0.fetch_max(silences, Ordering::AcqRel) < silences
             && self.known.lock().values().any(|one| one.is_silent)
+    }
+
+    /// Whether a broker that `was_coordinator` of the producer's group is silent. Returns `true` only once
+    /// for each producer and silence.
+    pub(super) fn take_silent_coordinator(
+        &self,
+        producer: ProducerId,
+        was_coordinator: impl Fn(BrokerId) -> bool,
+        now: Instant,
+    ) -> bool {
+        let mut is_news = false;
+        for (id, known) in self.known.lock().iter_mut() {
+            if known.is_silent && !known.is_expired(now) && was_coordinator(*id) {
+                is_news |= known.redirected.insert(producer);
+            }
+        }
+        is_news
     }
 
     /// The recently departed brokers, each with whether it is silent (neither answers nor refuses

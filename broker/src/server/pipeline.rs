@@ -77,7 +77,7 @@ pub(super) async fn run(
     let reader = ConnectionReader { gate, context, connection, window, requests_in_turn: 0 };
     let idle = context.table.configs().connections_max_idle;
     let reading = pin!(reader.read(stream, idle));
-    let mut writing = pin!(write(ResponseSender { stream, timeout: idle }, window));
+    let mut writing = pin!(write(ResponseSender { stream, timeout: idle }, window, connection));
 
     // Run the reader and the writer together. When the reader ends, the writer still sends the remaining
     // responses. When a send fails, both end.
@@ -364,7 +364,11 @@ fn served(request: Request) -> Result<Request, WireError> {
     if api::is_served(key) { Ok(request) } else { Err(WireError::UnknownKey { key: key as i16 }) }
 }
 
-async fn write(sender: ResponseSender<'_>, window: &InFlightRequests<InFlight>) -> Result<(), ConnectionEnd> {
+async fn write(
+    sender: ResponseSender<'_>,
+    window: &InFlightRequests<InFlight>,
+    connection: &ApiConnection,
+) -> Result<(), ConnectionEnd> {
     let mut output = ResponseBuffer::new(sender);
     while let Some((InFlight { progress, stats }, slot)) =
         output.wait_for(poll_fn(|_| window.poll_next())).await?
@@ -399,6 +403,11 @@ async fn write(sender: ResponseSender<'_>, window: &InFlightRequests<InFlight>) 
             request_metrics::record(key, bytes, sent, now - at);
         }
         window.release(slot, now);
+
+        if stats.is_some_and(|(key, ..)| connection.closes_after(key)) {
+            output.flush().await?;
+            return Err(ConnectionEnd::Quiet("the coordinator of the client's group is silent".to_owned()));
+        }
     }
 
     Ok(output.flush().await?)

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use loggos_harness::cluster::Cluster;
 use loggos_harness::wire::{Client, name, text};
-use loggos_harness::{Server, eventually};
+use loggos_harness::{DEADLINE, Server, eventually};
 use loggos_protocol::kafka::messages::*;
 use rdkafka::consumer::{BaseConsumer, Consumer};
-use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
+use rdkafka::producer::{BaseProducer, BaseRecord, DefaultProducerContext, Producer, ThreadedProducer};
 use rdkafka::{Offset, TopicPartitionList};
 
 use crate::support::librdkafka;
@@ -15,6 +15,9 @@ use crate::support::requests::{create_on, end, write, written};
 
 /// The topics that the surviving broker and the paused one lead.
 const TOPICS: [&str; 2] = ["stays", "moves"];
+/// FindCoordinator's key types.
+const GROUP: i8 = 0;
+const TRANSACTION: i8 = 1;
 
 fn client(server: &Server, software: &str) -> Client {
     let mut client = Client::connect(server);
@@ -29,6 +32,53 @@ fn ports_of_11(client: &mut Client) -> Vec<i32> {
     let topic = metadata_request::MetadataRequestTopic::default().with_name(Some(name("stays")));
     let response = client.call(9, &MetadataRequest::default().with_topics(Some(vec![topic])));
     response.brokers.iter().filter(|broker| broker.node_id.0 == 11).map(|broker| broker.port).collect()
+}
+
+/// A group id or a transactional id whose coordinator is `broker`.
+fn key_coordinated_by(server: &Server, key_type: i8, broker: i32) -> String {
+    let mut client = Client::connect(server);
+    let found = (0..1_000).map(|number| format!("job-{number}")).find(|key| {
+        let request = FindCoordinatorRequest::default().with_key(text(key)).with_key_type(key_type);
+        client.call(3, &request).node_id.0 == broker
+    });
+    found.expect("the broker is a coordinator")
+}
+
+#[test]
+fn librdkafka_sends_offsets_to_the_new_group_coordinator_without_its_own_timeouts() {
+    let cluster = Cluster::combined(&[]);
+    let (sleeper, survivor) = (&cluster.brokers[0], &cluster.brokers[1]);
+    create_on(survivor, "stays", &[12], "1");
+    let mut observer = client(survivor, "librdkafka");
+    eventually("the sleeper is live", || !ports_of_11(&mut observer).is_empty());
+
+    let settings = format!(
+        "transactional.id={} transaction.timeout.ms=600000 socket.timeout.ms=300000 \
+         api.version.request.timeout.ms=300000 socket.connection.setup.timeout.ms=300000",
+        key_coordinated_by(survivor, TRANSACTION, 12)
+    );
+    let producer: ThreadedProducer<DefaultProducerContext> =
+        librdkafka::client(&survivor.bootstrap(), &settings);
+    producer.init_transactions(DEADLINE).expect("a producer id");
+    let consumer = librdkafka::consumer(&survivor.bootstrap(), &key_coordinated_by(survivor, GROUP, 11), "");
+    let group = consumer.group_metadata().expect("a group");
+    drop(consumer);
+
+    let mut offsets = TopicPartitionList::new();
+    offsets.add_partition_offset("stays", 0, Offset::Offset(1)).expect("an offset");
+    let transact = || {
+        producer.begin_transaction().expect("begun");
+        producer.send(BaseRecord::<(), _>::to("stays").payload("v")).expect("queued");
+        producer.flush(DEADLINE).expect("acknowledged");
+        producer.send_offsets_to_transaction(&offsets, &group, DEADLINE).expect("the offsets are sent");
+        producer.commit_transaction(DEADLINE).expect("committed");
+    };
+    transact();
+
+    sleeper.pause();
+    eventually("the paused broker is silent", || ports_of_11(&mut observer).contains(&0));
+    transact();
+    sleeper.resume();
 }
 
 #[test]

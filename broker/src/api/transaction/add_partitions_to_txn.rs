@@ -2,6 +2,7 @@
 //! later ones, for many transactions at once and possibly only to verify (KIP-890). Results keep the
 //! request's order.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -67,6 +68,8 @@ pub(crate) async fn handle(
             join_all(request.transactions.iter().map(|requested| for_broker(context, requested))).await;
         return AddPartitionsToTxnResponse::default().with_results_by_transaction(results);
     }
+
+    context.connection.has_added_partitions.store(true, Ordering::Relaxed);
 
     let topics = &request.v3_and_below_topics;
     let added =
