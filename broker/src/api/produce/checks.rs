@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use loggos_protocol::batch::Batch;
+use loggos_protocol::batch::{Batch, BatchHeader};
 use loggos_protocol::ids::Timestamp;
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::produce_in_place::Target;
@@ -166,10 +166,13 @@ impl ProduceChecks {
         speeds.max().unwrap_or(CodecSpeed::Fast)
     }
 
-    /// Gives the batches that would wait for a slow codec a retriable error.
+    /// Gives the batches that would wait for a slow codec a retriable error. A batch without a producer id
+    /// waits instead, because nothing would keep its producer's later batches from overtaking the retry.
     pub(super) fn refuse_slow_codecs(&mut self) {
         for batch in &mut self.batches {
             if batch.codec_speed(&self.body) >= CodecSpeed::Slow
+                && BatchHeader::decode(&self.body[batch.records.clone()])
+                    .is_ok_and(|header| header.has_producer())
                 && let Ok(candidate) = &mut batch.candidate
             {
                 candidate.state = CheckStage::Checked(Err(codec_overloaded()));
