@@ -131,6 +131,7 @@ mod tests {
     use std::net::Ipv4Addr;
 
     use super::*;
+    use crate::memory::BODIES_BYTES;
     use crate::state::{AddressShare, AddressShares};
 
     fn buffer(memory: &Memory, share: &AddressShare, bytes: &[u8]) -> Result<Buffer> {
@@ -151,8 +152,8 @@ mod tests {
     }
 
     #[test]
-    fn an_address_and_a_user_get_half_of_the_memory_and_crowd_out_no_small_body() {
-        let memory = Memory::default();
+    fn an_address_and_a_user_get_part_of_the_memory_and_crowd_out_no_small_body() {
+        let memory = Memory::new(BODIES_BYTES);
         let shares = AddressShares::default();
         let callers = [(Some("ann"), 1), (Some("ann"), 2), (None, 1), (None, 2)]
             .map(|(name, host)| shares.of(name.map(str::to_owned), Ipv4Addr::new(10, 0, 0, host).into()));
@@ -161,12 +162,15 @@ mod tests {
         let fill =
             |share: &AddressShare| Vec::from_iter(std::iter::from_fn(|| buffer(&memory, share, &zeros).ok()));
         let held = callers.each_ref().map(|share| fill(share));
-        assert_eq!(held.each_ref().map(Vec::len), [2, 0, 2, 0]);
+        assert_eq!(held.each_ref().map(Vec::len), [2, 0, 3, 0]);
 
         let takes_tea = callers.each_ref().map(|share| buffer(&memory, share, b"tea").is_ok());
         assert_eq!(takes_tea, [false, true, false, true]);
 
         drop(held);
         assert_eq!(fill(&callers[1]).len(), 2);
+
+        let without_login = [fill(&callers[2]), fill(&callers[3])];
+        assert_eq!(without_login.each_ref().map(Vec::len), [4, 1]);
     }
 }

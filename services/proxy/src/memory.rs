@@ -4,8 +4,10 @@ use std::sync::Arc;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// The bytes of the requests in flight, and likewise of the responses and of the unread fetches.
+/// The bytes of one address's bodies in flight, and likewise of all responses and of all unread fetches.
 pub const IN_FLIGHT_BYTES: usize = 64 << 20;
+/// The bytes of all bodies in flight. One address always leaves room for the largest body of another.
+pub const BODIES_BYTES: usize = IN_FLIGHT_BYTES + (16 << 20);
 
 /// Each budget has a reserve of one part in so many, on top of its limit.
 const RESERVE_PART: usize = 4;

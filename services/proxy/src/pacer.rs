@@ -18,11 +18,18 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 /// The bytes that an address that is not throttled may have in flight to one broker. Small batches so share a
 /// flush, and little is on its way when a throttle begins.
 const IN_FLIGHT_BYTES: usize = 1 << 20;
+/// A batch of up to this size overtakes the queue of an address that is not throttled. All callers behind a
+/// load balancer have one address, and a bulk load into a slow topic must not hold up their other writes.
+const SMALL_BATCH_BYTES: usize = 16 << 10;
+/// The bytes of such batches in flight. They count apart, so that they never starve a large batch.
+const OVERTAKING_BYTES: usize = 256 << 10;
 
 /// What a broker's responses have said about one address. Pure.
 #[derive(Default)]
 struct Window {
     in_flight_bytes: usize,
+    /// The bytes in flight that have skipped the queue.
+    overtaking_bytes: usize,
     /// When the throttle time of the last response ends, if that response had any.
     throttled_until: Option<Instant>,
     /// The last acknowledgement, or the end of a later throttle time.
@@ -37,9 +44,25 @@ enum Admission {
 }
 
 impl Window {
+    /// Admits a batch ahead of the queue, if that is allowed. No records are reordered, because a request has
+    /// one batch at a time for each partition.
+    fn try_overtake(&mut self, bytes: usize) -> bool {
+        let fits = bytes <= SMALL_BATCH_BYTES && self.overtaking_bytes + bytes <= OVERTAKING_BYTES;
+        if !fits || self.throttled_until.is_some() {
+            return false;
+        }
+
+        self.overtaking_bytes += bytes;
+        true
+    }
+
     fn admit(&mut self, bytes: usize, now: Instant) -> Admission {
-        let limit = if self.throttled_until.is_some() { 0 } else { IN_FLIGHT_BYTES };
-        if self.in_flight_bytes > 0 && self.in_flight_bytes + bytes > limit {
+        let is_full = if self.throttled_until.is_some() {
+            self.in_flight_bytes + self.overtaking_bytes > 0
+        } else {
+            self.in_flight_bytes > 0 && self.in_flight_bytes + bytes > IN_FLIGHT_BYTES
+        };
+        if is_full {
             return Admission::WaitForResponse;
         }
         if let Some(end) = self.throttled_until.filter(|end| *end > now) {
@@ -65,7 +88,7 @@ impl Window {
 #[derive(Default)]
 pub struct Pacer {
     window: Mutex<Window>,
-    /// Held by the batch that is next. The lock is fair, so no batch is overtaken.
+    /// Held by the batch that is next. The lock is fair, so the queue keeps its order.
     head: tokio::sync::Mutex<()>,
     /// Wakes the batch that is next when a [`Turn`] has ended.
     turn_ended: Notify,
@@ -75,6 +98,11 @@ impl Pacer {
     /// Waits until a batch may be sent. `None` once the broker has neither acknowledged nor throttled any
     /// batch for `patience`.
     pub async fn turn(self: Arc<Self>, bytes: usize, patience: Duration) -> Option<Turn> {
+        let overtakes = self.window.lock().try_overtake(bytes);
+        if overtakes {
+            return Some(Turn { pacer: self, bytes, overtakes });
+        }
+
         let mut deadline = Instant::now() + patience;
         let mut admitted = pin!(self.admitted(bytes));
         while timeout_at(deadline, admitted.as_mut()).await.is_err() {
@@ -84,7 +112,7 @@ impl Pacer {
             }
             deadline = extended;
         }
-        Some(Turn { pacer: Arc::clone(&self), bytes })
+        Some(Turn { pacer: Arc::clone(&self), bytes, overtakes })
     }
 
     async fn admitted(&self, bytes: usize) {
@@ -108,17 +136,23 @@ impl Pacer {
 pub struct Turn {
     pacer: Arc<Pacer>,
     bytes: usize,
+    overtakes: bool,
 }
 
 impl Turn {
     pub fn end_with_response(self, throttle_time: Duration, is_acknowledged: bool) {
-        self.pacer.window.lock().note_response(throttle_time, is_acknowledged, Instant::now());
+        let advances_queue = is_acknowledged && !self.overtakes;
+        self.pacer.window.lock().note_response(throttle_time, advances_queue, Instant::now());
     }
 }
 
 impl Drop for Turn {
     fn drop(&mut self) {
-        self.pacer.window.lock().in_flight_bytes -= self.bytes;
+        if self.overtakes {
+            self.pacer.window.lock().overtaking_bytes -= self.bytes;
+        } else {
+            self.pacer.window.lock().in_flight_bytes -= self.bytes;
+        }
         self.pacer.turn_ended.notify_one();
     }
 }
@@ -189,6 +223,23 @@ mod tests {
         assert_eq!(window.admit(10, end), Admission::Send);
     }
 
+    #[test]
+    fn small_batches_overtake_large_ones_without_starving_them_until_a_throttle() {
+        let now = Instant::now();
+        let mut window = Window::default();
+        let overtaking = (0..100).filter(|_| window.try_overtake(SMALL_BATCH_BYTES)).count();
+        assert_eq!(overtaking, OVERTAKING_BYTES / SMALL_BATCH_BYTES);
+        assert_eq!(window.admit(IN_FLIGHT_BYTES, now), Admission::Send);
+
+        window.overtaking_bytes = 0;
+        assert!(window.try_overtake(10));
+
+        window.note_response(THROTTLE, true, now);
+        window.in_flight_bytes = 0;
+        assert!(!window.try_overtake(10));
+        assert_eq!(window.admit(10, now + THROTTLE), Admission::WaitForResponse);
+    }
+
     #[tokio::test]
     async fn throttled_batches_wait_in_order_for_longer_than_their_timeout() {
         let pacer = Arc::<Pacer>::default();
@@ -206,9 +257,9 @@ mod tests {
     #[tokio::test]
     async fn batches_give_up_behind_a_broker_that_acknowledges_nothing() {
         let pacer = Arc::default();
-        turn(&pacer, 1).await.unwrap().end_with_response(Duration::ZERO, true);
+        turn(&pacer, IN_FLIGHT_BYTES).await.unwrap().end_with_response(Duration::ZERO, true);
         let unanswered = turn(&pacer, IN_FLIGHT_BYTES).await.unwrap();
-        assert!(turn(&pacer, 1).await.is_none());
+        assert!(turn(&pacer, SMALL_BATCH_BYTES + 1).await.is_none());
 
         drop(unanswered);
         assert!(turn(&pacer, IN_FLIGHT_BYTES).await.is_some());
@@ -221,7 +272,7 @@ mod tests {
         drop(Uncancellable::new(async move { abandoned.end_with_response(THROTTLE, true) }));
         assert_eq!(pacer.window.lock().in_flight_bytes, IN_FLIGHT_BYTES);
 
-        let _next = Arc::clone(&pacer).turn(1, Duration::from_secs(60)).await.unwrap();
+        let _next = Arc::clone(&pacer).turn(IN_FLIGHT_BYTES, Duration::from_secs(60)).await.unwrap();
         assert!(pacer.window.lock().throttled_until.is_some());
     }
 }

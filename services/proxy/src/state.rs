@@ -11,7 +11,7 @@ use loggos_schema_registry::{Access, Store};
 use parking_lot::Mutex;
 
 use crate::idle_fetchers::IdleFetchers;
-use crate::memory::{IN_FLIGHT_BYTES, Memory};
+use crate::memory::{BODIES_BYTES, IN_FLIGHT_BYTES, Memory};
 use crate::pacer::Pacer;
 
 /// Callers' addresses whose metadata is kept: as many as a port takes connections.
@@ -54,7 +54,7 @@ impl Proxy {
             clusters: SharedClusters::new(ADDRESSES_MAX),
             idle_fetchers: IdleFetchers::new(readers_max),
             readers: Slots::new(readers_max),
-            requests: Memory::default(),
+            requests: Memory::new(BODIES_BYTES),
             responses: Memory::default(),
             unread_fetches: Memory::default(),
             shares: AddressShares::default(),
@@ -64,9 +64,9 @@ impl Proxy {
 
 /// What the requests of one user from one address have in common. A quota may apply to each address apart.
 pub struct AddressShare {
-    /// The address's half of [`Proxy::requests`].
+    /// The address's part of [`Proxy::requests`].
     pub requests: Memory,
-    /// The half that all addresses of a user with a login have together. A body counts against all three.
+    /// The part that all addresses of a user with a login have together. A body counts against all three.
     pub user_requests: Option<Memory>,
     /// Each broker applies a quota by itself.
     pacers: Mutex<BTreeMap<BrokerId, Arc<Pacer>>>,
@@ -105,7 +105,8 @@ impl AddressShares {
             Some((_, of_other_address)) => of_other_address.user_requests.clone(),
             None => key.0.is_some().then(half),
         };
-        let share = Arc::new(AddressShare { requests: half(), user_requests, pacers: Mutex::default() });
+        let share =
+            Arc::new(AddressShare { requests: Memory::default(), user_requests, pacers: Mutex::default() });
         shares.insert(key, Arc::clone(&share));
         share
     }
