@@ -233,14 +233,19 @@ impl DriverStorage {
             drop(tree);
 
             match ledger.write_snapshot(slot, &head, &state) {
-            Ok(meta) => {
-                metrics::SNAPSHOTS.increment(1);
-                StorageCompletion::Event(PaxosEvent::SnapshotStored { slot: meta.slot, bytes: meta.bytes })
-            }
-            Err(error) => {
-                tracing::error!(%error, %slot, "failed to write a snapshot; the log is kept until the next one");
-                StorageCompletion::Event(PaxosEvent::SnapshotNotStored { slot })
-            }
+                Ok(meta) => {
+                    metrics::SNAPSHOTS.increment(1);
+                    let stored = PaxosEvent::SnapshotStored { slot: meta.slot, bytes: meta.bytes };
+                    StorageCompletion::Event(stored)
+                }
+                Err(error) => {
+                    tracing::error!(
+                        %error,
+                        %slot,
+                        "failed to write a snapshot; the log is kept until the next one"
+                    );
+                    StorageCompletion::Event(PaxosEvent::SnapshotNotStored { slot })
+                }
             }
         });
     }
