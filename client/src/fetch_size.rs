@@ -4,9 +4,7 @@
 //! (KIP-219). Beside other traffic of the same user, a large fetch may be discarded however long the reader
 //! waits. So the reader asks for less after each discarded response, and for more after each served one.
 
-use std::time::Duration;
-
-use tokio::time::Instant;
+use std::time::{Duration, Instant};
 
 /// A smaller fetch would not help, because a broker sends the first batch whole.
 const MIN_BYTES: usize = 4 << 10;

@@ -268,7 +268,7 @@ impl SimpleConsumer {
 
         if is_discarded(&response) {
             let partition_bytes = partitions.iter().map(|from| from.max_bytes).fold(0, usize::saturating_add);
-            size.note_discarded(self.config.max_bytes.min(partition_bytes), Instant::now());
+            size.note_discarded(self.config.max_bytes.min(partition_bytes), Instant::now().into_std());
             if size.is_starved(self.cluster.config().request_timeout) {
                 return Err(connection.quota_too_low());
             }

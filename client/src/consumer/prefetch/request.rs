@@ -56,7 +56,7 @@ pub async fn fetch(
 
     if is_discarded(&response) {
         let partition_bytes = config.partition_max_bytes.saturating_mul(session.entries().len());
-        session.size.note_discarded(config.max_bytes.min(partition_bytes), Instant::now());
+        session.size.note_discarded(config.max_bytes.min(partition_bytes), Instant::now().into_std());
         if !session.size.is_starved(consumer.cluster().config().request_timeout) {
             return Ok(Vec::new());
         }

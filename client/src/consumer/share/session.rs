@@ -392,7 +392,7 @@ impl Session {
     /// session, and so release the records that the application is working on.
     fn note_discarded(&mut self) {
         let cluster = &self.shared.cluster;
-        self.fetch_size.note_discarded(self.shared.config.max_bytes as usize, tokio::time::Instant::now());
+        self.fetch_size.note_discarded(self.shared.config.max_bytes as usize, Instant::now());
 
         if self.fetch_size.is_starved(cluster.config().request_timeout)
             && let Some(connection) = &self.connection
