@@ -69,7 +69,7 @@ impl<'a> Lz4Frame<'a> {
             block_bytes_max,
             has_block_checksums: flags & BLOCK_CHECKSUMS != 0,
             is_from_producer,
-            content_left: content_left.filter(|_| is_from_producer),
+            content_left: if is_from_producer { content_left } else { None },
             content_hasher: checks_content.then(|| XxHash32::with_seed(0)),
         })
     }
