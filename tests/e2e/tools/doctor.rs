@@ -130,6 +130,9 @@ fn bash_completes_commands_topics_and_groups() {
     }
 }
 
+/// Keeps a server from adding samples of its own to a planted history.
+const NO_SAMPLES: [&str; 2] = ["--set", "loggos.facts.interval.ms=2000000000"];
+
 /// Gives a server an hour of history in which `topic` got so many bytes a second.
 fn plant_traffic(server: &Server, topic: &str, rate: u64) {
     const STEP_MS: i64 = 300_000;
@@ -152,8 +155,7 @@ fn plant_traffic(server: &Server, topic: &str, rate: u64) {
 
 #[test]
 fn doctor_announces_a_full_disk_unless_retention_holds_the_topic() {
-    // The server takes no sample of its own meanwhile.
-    let server = Server::start(&["--set", "loggos.facts.interval.ms=2000000000"]);
+    let server = Server::start(&NO_SAMPLES);
     let (scratch, at) = (Scratch::new(), format!("--bootstrap {}", server.bootstrap()));
     scratch.ok(&format!("topic create clicks {at}"));
     scratch.produce(&format!("clicks {at}"), "click\n");
@@ -168,22 +170,30 @@ fn doctor_announces_a_full_disk_unless_retention_holds_the_topic() {
     scratch
         .ok(&format!("topic alter clicks --config retention.bytes=1000 --config segment.bytes=1048576 {at}"));
     loggos_harness::eventually("the topic levels off", || !says().contains("it will be full in"));
+}
 
-    // On a disk that is nearly full now, the warning of that takes the remark's place.
-    let disk = rustix::fs::statvfs(server.data_dir()).expect("a file system");
-    if disk.f_bavail < disk.f_blocks / 8 {
-        loggos_harness::skip!("this machine's disk is nearly full");
-        return;
+mod as_root {
+    use loggos_harness::disk_image::Image;
+
+    use super::*;
+
+    /// The server has a disk of its own, since the warning of a nearly full disk takes the remark's place.
+    #[test]
+    fn a_disk_that_lasts_for_ten_more_days_gets_only_a_remark() {
+        let Some(image) = Image::new(4096) else { return };
+        let server = Server::start_in(&image.path().join("data"), &NO_SAMPLES);
+        let (scratch, at) = (Scratch::new(), format!("--bootstrap {}", server.bootstrap()));
+        scratch.ok(&format!("topic create views --config retention.ms=-1 {at}"));
+        scratch.produce(&format!("views {at}"), "view\n");
+        plant_traffic(&server, "views", image.free_bytes() / (10 * 86_400));
+
+        let filling = Doctor::with(&["--bootstrap", &server.bootstrap()]).remarks(Kind::DiskFilling);
+        assert!(filling.finding.contains("views by"), "{}", filling.finding);
+
+        scratch
+            .ok(&format!("topic alter views --config retention.ms=1h --config segment.bytes=1048576 {at}"));
+        filling.goes();
     }
-
-    // A disk that lasts for ten more days gets only a remark.
-    scratch.ok(&format!("topic create views --config retention.ms=-1 {at}"));
-    scratch.produce(&format!("views {at}"), "view\n");
-    plant_traffic(&server, "views", disk.f_bavail * disk.f_frsize / (10 * 86_400));
-    let filling = Doctor::with(&["--bootstrap", &server.bootstrap()]).remarks(Kind::DiskFilling);
-    assert!(filling.finding.contains("views by"), "{}", filling.finding);
-    scratch.ok(&format!("topic alter views --config retention.ms=1h --config segment.bytes=1048576 {at}"));
-    filling.goes();
 }
 
 /// Runs `meanwhile` while the topic `clicks` gets text in `compression`, enough to be busy also in zstd.
