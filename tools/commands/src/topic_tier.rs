@@ -119,7 +119,7 @@ impl Fork {
         matches!(self.moment, Moment::At(_) | Moment::Deletion)
     }
 
-    /// Fails for an undo that may lack records, and lists their offsets.
+    /// Fails for an undo that lacks its groups' offsets, or that may lack records, and lists their offsets.
     pub async fn check_complete(&self, admin: &Admin, report: &ForkReport) -> Result<(), Failure> {
         if !self.is_undo() {
             return Ok(());
@@ -142,7 +142,16 @@ impl Fork {
         }
 
         missing.append(&mut gaps);
-        if missing.is_empty() { Ok(()) } else { Err(Failure::Listed(summary, missing)) }
+        if !missing.is_empty() {
+            return Err(Failure::Listed(summary, missing));
+        }
+
+        if self.moment == Moment::Deletion && name == source && report.groups.is_none() {
+            return Err(Failure::Failed(format!(
+                "{summary}, but this broker is too old to return groups' offsets"
+            )));
+        }
+        Ok(())
     }
 
     /// The ends that the snapshot lacks, or may. What an exact one leaves out belongs to open transactions.
