@@ -45,8 +45,10 @@ impl StatsCollector {
         extra.lacks_quorum = !self.has_quorum();
         extra.lacks_rates = !self.meter.lock().has_rates;
         extra.has_unconfirmed_clock = clock::confirmed().is_none();
-        extra.group_offsets = may(Resource::CLUSTER).then(|| self.groups.offset_usage());
         if may(Resource::CLUSTER) {
+            let (offsets, limit) = (self.groups.offset_usage(), self.groups.limits().offsets);
+            extra.group_offsets = Some((offsets.count, offsets.capacity(limit)));
+            extra.group_offset_bytes = Some((offsets.bytes, limit.bytes));
             extra.cluster_mismatch = self.registry.session().cluster_mismatch();
             extra.external_coordinator.clone_from(&self.external_coordinator);
             extra.absent_hosts = self.absent_hosts();
@@ -173,6 +175,7 @@ impl StatsCollector {
         let mut group = self.groups.facts(id).await?;
         group.commits.retain(|topic, _| may(Resource::topic(topic.as_str())));
         group.dropped_commits.retain(|topic, _| may(Resource::topic(topic.as_str())));
+        group.unsubscribed.retain(|topic| may(Resource::topic(topic.as_str())));
         group.stall_ms = self.metadata.view().group_config(id, &self.table.configs()).loggos_group_stall_ms;
         group.is_bookmark = Some(self.metadata.view().is_bookmark(id));
 
