@@ -2,14 +2,14 @@
 
 use std::path::Path;
 use std::sync::{LazyLock, OnceLock};
-use std::time::UNIX_EPOCH;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use loggos_metrics::{Descriptor, Kind};
 use loggos_platform::process;
 use loggos_storage::space::disk_space;
 use metrics_exporter_prometheus::{BuildError, PrometheusBuilder, PrometheusHandle};
 
-use super::histograms::{BucketRecorder, Histograms};
+use super::histograms::{BucketRecorder, HistogramRegistry};
 
 loggos_metrics::declare! {
     BUILD_INFO: Gauge(Number) = "loggos_build_info", "Always 1; the label is the version that runs";
@@ -26,9 +26,14 @@ loggos_metrics::declare! {
         "The file system of the data directory: its size (total), and what is free of it";
 }
 
-static HISTOGRAMS: LazyLock<Histograms> = LazyLock::new(|| {
-    Histograms::new(loggos_metrics::declared().into_iter().filter(|metric| metric.kind == Kind::Histogram))
+static HISTOGRAMS: LazyLock<HistogramRegistry> = LazyLock::new(|| {
+    HistogramRegistry::new(
+        loggos_metrics::declared().into_iter().filter(|metric| metric.kind == Kind::Histogram),
+    )
 });
+
+/// Read once: the kernel's value moves whenever the clock is set, and the alerts take a change for a restart.
+static START_TIME: LazyLock<Option<SystemTime>> = LazyLock::new(process::start_time);
 
 /// A process has one recorder, even if its server starts several times.
 static RECORDER: OnceLock<PrometheusHandle> = OnceLock::new();
@@ -88,7 +93,7 @@ fn record_process() {
     if let Some(most) = process::descriptor_limit() {
         MAX_FDS.set(most as f64);
     }
-    if let Some(began) = process::start_time().and_then(|time| time.duration_since(UNIX_EPOCH).ok()) {
+    if let Some(began) = START_TIME.and_then(|time| time.duration_since(UNIX_EPOCH).ok()) {
         START_TIME_SECONDS.set(began.as_secs_f64());
     }
 }
