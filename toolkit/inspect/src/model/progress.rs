@@ -87,7 +87,7 @@ pub fn stalled_ms(group: &Group, row: &PartitionLag, now: Timestamp) -> Option<i
     let mut since = waiting_since(group, row, now);
     if !group.members.is_empty() && handovers(group, row, now).is_empty() {
         // A partition without a commit may have come with the last rebalance.
-        let started = consuming_since(group).filter(|_| row.committed.is_some());
+        let started = if row.committed.is_some() { consuming_since(group) } else { None };
         since = since.max(started.or_else(|| rebalanced_at(group)));
     }
 
@@ -106,8 +106,11 @@ fn waiting_since(group: &Group, row: &PartitionLag, now: Timestamp) -> Option<Ti
 fn handovers<'a>(group: &'a Group, row: &PartitionLag, now: Timestamp) -> &'a [Departure] {
     let since = waiting_since(group, row, now);
     let departures = &group.departures[group.departures.partition_point(|one| Some(one.at) <= since)..];
-    let Some(last) = departures.last().filter(|_| departures.len() >= RESTARTS_MAX) else { return &[] };
+    if departures.len() < RESTARTS_MAX {
+        return &[];
+    }
 
+    let last = &departures[departures.len() - 1];
     let allowed = allowed_ms(group, known_commit(group, row));
     if since.is_none_or(|since| elapsed_ms(since, last.at) >= allowed) { departures } else { &[] }
 }

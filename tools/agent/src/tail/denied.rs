@@ -19,7 +19,7 @@ pub fn mark(log: &mut Log, unreadable: &[(FileStat, io::Error)], follows_crash: 
     for file in cursor.files.iter_mut().filter(|file| file.state == FileState::Missing) {
         // Without birth times, the inode of a deleted file that was read may be that of a new file.
         let may_be_reused = file.is_read() && file.at.id.birth == 0;
-        let awaited = awaited_file(archive, file.at.id).filter(|_| !may_be_reused);
+        let awaited = if may_be_reused { None } else { awaited_file(archive, file.at.id) };
         if let Some(at) = awaited {
             file.move_to(at, FileState::Missing, now);
         }

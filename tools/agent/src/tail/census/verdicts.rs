@@ -76,7 +76,11 @@ impl Search<'_> {
 
         // A rotator deletes the oldest file first, so only a known file that is still there shows that all
         // later ones are listed.
-        let Some(last) = gone_last.filter(|_| has_unseen) else { return Ok(()) };
+        let Some(last) = gone_last else { return Ok(()) };
+        if !has_unseen {
+            return Ok(());
+        }
+
         if !may_have_copy {
             self.findings.losses.push(Loss::of_gap_after(&last));
         } else if let Some(file) = self.log.cursor.files.iter_mut().find(|file| file.at == last) {
