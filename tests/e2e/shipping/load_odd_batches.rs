@@ -58,7 +58,7 @@ fn a_load_stops_before_an_unreadable_batch_until_a_flag_names_it() {
     };
 
     for flags in ["", "--skip-batch 1:2 --skip-batch 0:3 --skip-batch 0:4"] {
-        dir.run(&raw(flags), 1, &["t-0 is stopped before offset 2", "`--skip-batch 0:2`"]);
+        dir.run(&raw(flags), 1, &["batch of t-0 at offset 2", "`--skip-batch 0:2`"]);
         assert_eq!(values(), "0\n1\n");
     }
     dir.run(&load("--to parquet"), 1, &["2 records in 1 files", "`--skip-batch 0:2`"]);

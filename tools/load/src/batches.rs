@@ -76,7 +76,7 @@ fn checked_records(batch: &Batch, corrupt: &[(Offset, BatchError)]) -> Result<Re
 /// A batch before which its partition has stopped.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error(
-    "{partition} is stopped before offset {offset}, because the batch there can't be read: {reason}; \
+    "the load stops before the unreadable batch of {partition} at offset {offset}: {reason}; \
      `--skip-batch {}` gives its records up",
     self.id()
 )]
