@@ -230,7 +230,8 @@ fn removed_heads_cost_no_tiered_record_even_after_a_leader_has_begun_anew() {
     tiered.create("orders", "");
     let end = tiered.produce("orders", 300);
     tiered.wait_until_evicted("orders");
-    exact_up_to(&tiered.url, "orders", end);
+    // A periodic snapshot may be older than the heads, and then has all records without them.
+    tiered.cli("tier snapshot");
     let parts = tiered.objects("parts");
     let snapshot = format!("tier snapshot --bootstrap {}", tiered.bootstrap());
     let refusal = ["heads of the topic orders were removed"];
