@@ -276,7 +276,13 @@ impl Segment {
 
         lookup().or_else(|error: io::Error| {
             let path = self.index_path.display();
-            tracing::warn!(%error, %path, "an index is corrupt or unreadable; rebuilding it from its segment");
+            // A crash can come between the roll of a segment and the writing of its index.
+            if error.kind() == io::ErrorKind::NotFound {
+                tracing::info!(%path, "a segment has no index; building it");
+            } else {
+                tracing::warn!(%error, %path, "an index is corrupt or unreadable; rebuilding it from its segment");
+            }
+
             match self.blocking(|| self.rebuild(interval, true)) {
                 Ok(()) => lookup(),
                 // The segment is corrupt, so no index can be built. Let the lookup scan from the segment's
